@@ -73,7 +73,9 @@ fn texts(message: &DescriptorProto) -> String {
         let oneof = field.oneof_index.filter(|_| !field.proto3_optional());
         let _ = match oneof.and_then(|at| message.oneof_decl.get(usize::try_from(at).ok()?)) {
             Some(oneof) => {
-                let (group, kind, variant) = (oneof.name(), camel_case(oneof.name()), camel_case(field_name));
+                let group = oneof.name();
+                let kind = camel_case(oneof.name());
+                let variant = camel_case(field_name);
                 writeln!(
                     body,
                     "if let Some(v1::{module}::{kind}::{variant}(it)) = &mut self.r#{group} {{ it.edit_texts({field_name:?}, edit); }}"

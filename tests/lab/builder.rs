@@ -45,8 +45,9 @@ impl Builder {
 
     /// Builds a release without publishing it.
     pub(crate) fn build(&self, recipe: &Recipe) -> Result<String> {
-        let runs = self.dir.join("migrations");
-        let folder = releases::write(&self.dir, recipe, &self.service, &runs).context("write a release")?;
+        let migration_log = self.dir.join("migrations");
+        let folder =
+            releases::write(&self.dir, recipe, &self.service, &migration_log).context("write a release")?;
         self.build_from(&recipe.name, &folder)
     }
 
@@ -81,11 +82,11 @@ impl Builder {
     }
 
     /// How often migrations were run.
-    pub(crate) fn migrations(&self) -> usize {
-        releases::runs(&self.dir.join("migrations"))
+    pub(crate) fn migration_count(&self) -> usize {
+        releases::migration_runs(&self.dir.join("migrations"))
     }
 
-    /// A shell command for which `/nix` is the builder's. It inherits only `PATH`.
+    /// A shell command that runs with the builder's own store mounted at `/nix`. It inherits only `PATH`.
     pub(crate) fn command(&self, line: &str) -> Command {
         let script = format!("set -e; mkdir -p /nix; mount --bind {}/nix /nix; {line}", self.dir.display());
         let mut command = Command::new("unshare");

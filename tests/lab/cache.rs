@@ -36,7 +36,7 @@ pub(crate) struct Cache {
     pub(crate) url: String,
     pub(crate) folder: PathBuf,
     mode: Arc<Mutex<Mode>>,
-    serving: AbortHandle,
+    server_task: AbortHandle,
 }
 
 impl Cache {
@@ -49,7 +49,7 @@ impl Cache {
         let folder = folder.to_owned();
         let shared = mode.clone();
         let files = folder.clone();
-        let serving = tokio::spawn(async move {
+        let server_task = tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let _ = stream.set_nodelay(true);
                 let shared = shared.clone();
@@ -59,7 +59,7 @@ impl Cache {
                 tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), respond));
             }
         });
-        Ok(Self { url, folder, mode, serving: serving.abort_handle() })
+        Ok(Self { url, folder, mode, server_task: server_task.abort_handle() })
     }
 
     /// Stops or resumes responding.
@@ -79,14 +79,14 @@ impl Cache {
 
 impl Drop for Cache {
     fn drop(&mut self) {
-        self.serving.abort();
+        self.server_task.abort();
     }
 }
 
 /// A response body, which may stall halfway.
 struct File {
     bytes: Option<Bytes>,
-    held_back: u64,
+    withheld_bytes: u64,
 }
 
 impl Body for File {
@@ -99,14 +99,14 @@ impl Body for File {
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         match self.bytes.take() {
             Some(bytes) => Poll::Ready(Some(Ok(Frame::data(bytes)))),
-            None if self.held_back == 0 => Poll::Ready(None),
+            None if self.withheld_bytes == 0 => Poll::Ready(None),
             None => Poll::Pending,
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         let available = self.bytes.as_ref().map_or(0, Bytes::len) as u64;
-        SizeHint::with_exact(available + self.held_back)
+        SizeHint::with_exact(available + self.withheld_bytes)
     }
 }
 
@@ -140,20 +140,20 @@ async fn respond(
             Ok(()) => StatusCode::CREATED,
             Err(_) => StatusCode::INTERNAL_SERVER_ERROR,
         };
-        let mut response = Response::new(File { bytes: None, held_back: 0 });
+        let mut response = Response::new(File { bytes: None, withheld_bytes: 0 });
         *response.status_mut() = status;
         return Ok(response);
     }
-    let found = if is_safe_path { tokio::fs::read(folder.join(path)).await.ok() } else { None };
-    let status = if found.is_some() { StatusCode::OK } else { StatusCode::NOT_FOUND };
-    let mut bytes = Bytes::from(found.unwrap_or_default());
-    let kept = if stalls { bytes.split_off(bytes.len() / 2) } else { Bytes::new() };
-    let mut response = Response::new(File { bytes: Some(bytes), held_back: kept.len() as u64 });
+    let contents = if is_safe_path { tokio::fs::read(folder.join(path)).await.ok() } else { None };
+    let status = if contents.is_some() { StatusCode::OK } else { StatusCode::NOT_FOUND };
+    let mut bytes = Bytes::from(contents.unwrap_or_default());
+    let withheld = if stalls { bytes.split_off(bytes.len() / 2) } else { Bytes::new() };
+    let mut response = Response::new(File { bytes: Some(bytes), withheld_bytes: withheld.len() as u64 });
     *response.status_mut() = status;
     Ok(response)
 }
 
-/// Writes a file whole or not at all, as hosts may ask for it meanwhile.
+/// Writes a file atomically, because hosts may request it concurrently.
 async fn write(file: &Path, body: Incoming) -> Result<()> {
     let bytes = body.collect().await.context("read a file")?.to_bytes();
     let part = file.with_extension("part");

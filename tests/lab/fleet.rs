@@ -31,13 +31,14 @@ use crate::{
 
 /// The timeout of every wait, long enough for a busy machine.
 pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(150);
-/// Behind an NLB agents drain for its lag and this much more, instead of two minutes. Long requests end within it.
+/// Behind an NLB, the lab's agents drain for [`Lab::lag`] plus this margin, instead of the usual two minutes. The margin
+/// exceeds the longest request.
 const NLB_DRAIN_MARGIN: Duration = Duration::from_secs(10);
 /// The agents' port.
 pub(crate) const AGENT_PORT: u16 = 7100;
 /// The balancer's port for the first service. Further services use the following ports.
-const FRONT_PORT: u16 = 80;
-/// The name of a lab's first service, and of its group.
+const FRONTEND_PORT: u16 = 80;
+/// The name of a lab's first service, and of its target group.
 pub(crate) const WEB: &str = "web";
 /// The IAM user who runs the CLI.
 pub(crate) const ENGINEER: &str = "engineer";
@@ -47,7 +48,7 @@ pub(crate) const TAG: (&str, &str) = ("deployinator:cluster", "lab");
 /// The file in the lab's folder where services log their starts and stops.
 const TIMELINE: &str = "timeline";
 
-/// A lab. Dropping it ends all that runs in it.
+/// A running test environment. Dropping it stops all of its processes.
 pub(crate) struct Lab {
     /// The control API of fakeaws.
     pub(crate) cloud: Control,
@@ -58,12 +59,12 @@ pub(crate) struct Lab {
     /// The hosts.
     pub(crate) hosts: Vec<Machine>,
     /// The balancer's address for each service that has one.
-    pub(crate) fronts: BTreeMap<String, SocketAddr>,
+    pub(crate) frontends: BTreeMap<String, SocketAddr>,
     /// The duration of long requests, in milliseconds.
     pub(crate) long_ms: RangeInclusive<u64>,
     /// How long the NLB keeps using a deregistered target. `None` if HAProxy does not emulate an NLB.
     pub(crate) lag: Option<Duration>,
-    /// The network between them.
+    /// The network that connects the hosts.
     pub(crate) net: Net,
     configuration: String,
     access_key: AccessKey,
@@ -89,15 +90,15 @@ impl Lab {
         let cloud = server.control();
         let front = NewBalancer { name: "front".to_owned(), kind: layout.kind, ..NewBalancer::default() };
         cloud.make_balancer(&front).await?;
-        let mut fronts = BTreeMap::new();
+        let mut frontends = BTreeMap::new();
         let mut arns = BTreeMap::new();
-        for (port, service) in (FRONT_PORT..).zip(&layout.services) {
+        for (port, service) in (FRONTEND_PORT..).zip(&layout.services) {
             let Some(group) = &service.group else { continue };
             let created = cloud.put_group(service.name, group).await.context("create a target group")?;
             arns.insert(service.name, created.arn);
             let listener = NewListener { address: at(port), group: service.name.to_owned() };
             let created = cloud.listen("front", &listener).await.context("create a listener")?;
-            fronts.insert(service.name.to_owned(), created.address);
+            frontends.insert(service.name.to_owned(), created.address);
         }
         let access_key = cloud.make_key(&NewKey::user(ENGINEER)).await.context("create an access key")?;
         let cache = Cache::start(&dir.path().join("cache"), at(8092)).await?;
@@ -111,7 +112,7 @@ impl Lab {
             cache,
             builder,
             hosts: Vec::new(),
-            fronts,
+            frontends,
             long_ms: layout.long_ms,
             lag: layout.lag,
             net,
@@ -144,7 +145,7 @@ impl Lab {
         let machine = Machine::new(&self.net, number, self.dir.path(), options)?;
         let zone = ["a", "b", "c"][usize::from(number) % 3];
         let instance = NewInstance {
-            id: Some(instance(number)),
+            id: Some(instance_id(number)),
             tags: BTreeMap::from([(TAG.0.to_owned(), TAG.1.to_owned())]),
             private_ipv4: Some(machine.address),
             public_ipv4: has_public_address.then(|| net::add_public_address(number)).transpose()?,
@@ -164,7 +165,7 @@ impl Lab {
     }
 
     /// The endpoint of all fakeaws APIs.
-    pub(crate) fn api(&self) -> String {
+    pub(crate) fn api_url(&self) -> String {
         self.server.api_url()
     }
 
@@ -190,15 +191,15 @@ impl Lab {
     }
 
     /// Boots all hosts, and waits until their agents have formed a cluster.
-    pub(crate) async fn form(&mut self) -> Result<()> {
+    pub(crate) async fn form_cluster(&mut self) -> Result<()> {
         for host in 0..self.hosts.len() {
             self.boot(host)?;
         }
-        let all = self.hosts.len();
+        let host_count = self.hosts.len();
         self.wait("all hosts are in the cluster", async |lab: &Self| {
             let status = lab.status().await?;
             let web = &status["services"][0];
-            Ok(web["hosts"].as_array().is_some_and(|hosts| hosts.len() == all))
+            Ok(web["hosts"].as_array().is_some_and(|hosts| hosts.len() == host_count))
         })
         .await
     }
@@ -287,7 +288,7 @@ impl Lab {
     /// Polls until `condition` is true. Errors are retried.
     pub(crate) async fn wait(
         &self,
-        what: &str,
+        description: &str,
         condition: impl AsyncFn(&Self) -> Result<bool>,
     ) -> Result<()> {
         let deadline = Instant::now() + WAIT_TIMEOUT;
@@ -299,7 +300,7 @@ impl Lab {
             };
             ensure!(
                 Instant::now() < deadline,
-                "waited {} s for: {what}; last: {last}",
+                "waited {} s for: {description}; last: {last}",
                 WAIT_TIMEOUT.as_secs()
             );
             sleep(Duration::from_millis(100)).await;
@@ -325,6 +326,6 @@ pub(crate) fn log_tails(hosts: &[Machine]) -> String {
 }
 
 /// A host's instance id.
-pub(crate) fn instance(number: u8) -> String {
+pub(crate) fn instance_id(number: u8) -> String {
     format!("i-{number:017x}")
 }

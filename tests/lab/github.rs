@@ -22,9 +22,9 @@ const REGISTRATION: &str = "AABF3JGZ";
 
 /// The server. It stops on drop.
 pub(crate) struct GitHub {
-    /// When its job was taken.
-    taken: Arc<OnceLock<Instant>>,
-    serving: AbortHandle,
+    /// When a runner first fetched the job.
+    job_taken_at: Arc<OnceLock<Instant>>,
+    server_task: AbortHandle,
 }
 
 impl GitHub {
@@ -32,9 +32,9 @@ impl GitHub {
     pub(crate) async fn start(address: SocketAddr, job: String) -> Result<Self> {
         let listener = TcpListener::bind(address).await.context("listen as GitHub")?;
         let job: Arc<str> = job.into();
-        let taken = Arc::<OnceLock<Instant>>::default();
-        let shared_taken = taken.clone();
-        let serving = tokio::spawn(async move {
+        let job_taken_at = Arc::<OnceLock<Instant>>::default();
+        let shared_taken = job_taken_at.clone();
+        let server_task = tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let job = job.clone();
                 let shared_taken = shared_taken.clone();
@@ -45,33 +45,35 @@ impl GitHub {
                 tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), respond));
             }
         });
-        Ok(Self { taken, serving: serving.abort_handle() })
+        Ok(Self { job_taken_at, server_task: server_task.abort_handle() })
     }
 
     /// When a runner took its job, if one did.
-    pub(crate) fn taken(&self) -> Option<Instant> {
-        self.taken.get().copied()
+    pub(crate) fn job_taken_at(&self) -> Option<Instant> {
+        self.job_taken_at.get().copied()
     }
 }
 
 impl Drop for GitHub {
     fn drop(&mut self) {
-        self.serving.abort();
+        self.server_task.abort();
     }
 }
 
-fn respond(request: &Request<Incoming>, job: &str, taken: &OnceLock<Instant>) -> Response<String> {
+fn respond(request: &Request<Incoming>, job: &str, job_taken_at: &OnceLock<Instant>) -> Response<String> {
     let authorization =
         request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let has = |token: &str| authorization.strip_prefix("Bearer ") == Some(token);
+    let has_token = |token: &str| authorization.strip_prefix("Bearer ") == Some(token);
     let (status, text) = match (request.method(), request.uri().path()) {
-        (&Method::POST, "/orgs/acme/actions/runners/registration-token") if has(TOKEN) => {
+        (&Method::POST, "/orgs/acme/actions/runners/registration-token") if has_token(TOKEN) => {
             (StatusCode::CREATED, REGISTRATION)
         }
-        (&Method::POST, "/actions/runner-registration") if has(REGISTRATION) => (StatusCode::CREATED, ""),
+        (&Method::POST, "/actions/runner-registration") if has_token(REGISTRATION) => {
+            (StatusCode::CREATED, "")
+        }
         (&Method::POST, _) => (StatusCode::UNAUTHORIZED, REFUSAL),
         (&Method::GET, "/job") => {
-            taken.get_or_init(Instant::now);
+            job_taken_at.get_or_init(Instant::now);
             (StatusCode::OK, job)
         }
         _ => (StatusCode::NOT_FOUND, ""),

@@ -1,4 +1,5 @@
-//! The outside world of a site: DNS, an ACME server (pebble), a package repository with Caddy, and clients.
+//! The external systems that an HTTPS site needs: DNS, an ACME server (pebble), a package repository with Caddy, and
+//! clients.
 
 use std::{
     env, fs,
@@ -24,12 +25,12 @@ pub(crate) const DOMAIN: &str = "shop.example.com";
 /// A domain that points to no host.
 pub(crate) const MISDIRECTED_DOMAIN: &str = "misdirected.example.com";
 pub(crate) const ACME: &str = "--acme-directory https://10.77.0.1:14000/dir --acme-root pebble.crt";
-/// In the user's home. It verifies the certificates that pebble issues.
+/// The file in the user's home directory with the root certificate of pebble's CA.
 pub(crate) const ROOT_CERTIFICATE: &str = "root.crt";
 
 const POST: &[&str] = &["--data", "a=1"];
 const THINK_TIME: Duration = Duration::from_millis(50);
-/// Indexes the packages, and makes them a host's only source.
+/// A script that indexes the packages in the current directory, and makes it the host's only apt source.
 const REPOSITORY: &str = r#"
 for file in *.deb; do
     dpkg-deb --field "$file"
@@ -38,8 +39,8 @@ done > Packages
 rm -rf /etc/apt/sources.list.d/* /var/lib/apt/lists/* /usr/sbin/policy-rc.d
 echo "deb [trusted=yes] file:$PWD ./" > /etc/apt/sources.list
 "#;
-/// Answers with its release's name, after a second for `/slow`, and not at all for `/cut`.
-/// SIGTERM cuts its requests, so only a drain protects them.
+/// An HTTP server that responds with its release's name. `/slow` takes a second, and `/cut` closes the connection
+/// without a response. SIGTERM aborts requests in flight, so only a drain protects them.
 const SERVE: &str = r#"#!/usr/bin/python3
 import http.server, os, time
 class Handler(http.server.BaseHTTPRequestHandler):
@@ -74,10 +75,10 @@ impl Internet {
     /// Like [`Self::start`], with certificates that are valid for `lifetime`.
     pub(crate) async fn with_lifetime(user: &Workstation, front: usize, lifetime: Duration) -> Result<Self> {
         let path = |name: &str| user.home.join(name).display().to_string();
-        point_to(user, &[front])?;
+        point_dns_to(user, &[front])?;
         net::run(&["mount", "--bind", &path("hosts"), "/etc/hosts"])?;
 
-        let repository = user.shared().join("repository");
+        let repository = user.shared_dir().join("repository");
         let packages =
             env::var("LAB_PACKAGES").context("LAB_PACKAGES is not set: run this with `cargo lab`")?;
         net::run(&["cp", "-r", &packages, &repository.display().to_string()])?;
@@ -165,11 +166,11 @@ impl Drop for Internet {
 }
 
 /// Sets the DNS records of [`DOMAIN`] to the hosts with these indexes.
-pub(crate) fn point_to(user: &Workstation, hosts: &[usize]) -> Result<()> {
-    point_to_addresses(user, &hosts.iter().map(|host| user.hosts[*host].address).collect::<Vec<_>>())
+pub(crate) fn point_dns_to(user: &Workstation, hosts: &[usize]) -> Result<()> {
+    point_dns_to_addresses(user, &hosts.iter().map(|host| user.hosts[*host].address).collect::<Vec<_>>())
 }
 
-pub(crate) fn point_to_addresses(user: &Workstation, addresses: &[Ipv4Addr]) -> Result<()> {
+pub(crate) fn point_dns_to_addresses(user: &Workstation, addresses: &[Ipv4Addr]) -> Result<()> {
     let mut records = format!("127.0.0.1 localhost\n{} {MISDIRECTED_DOMAIN}\n", net::LAB_ADDRESS);
     records.extend(
         addresses.iter().map(|address| format!("{address} {DOMAIN} www.{DOMAIN} blog.example.com\n")),
@@ -189,8 +190,9 @@ pub(crate) struct SiteLoad {
 }
 
 impl SiteLoad {
-    /// Checks the requests since the last call. Each of Caddy's `reloads` may drop the connection of each client.
-    pub(crate) fn check(&self, step: &str, reloads: usize) -> Result<()> {
+    /// Asserts that all requests since the last call succeeded. `reloads` is the number of Caddy reloads in that time:
+    /// each reload may drop one connection per client.
+    pub(crate) fn assert_no_failures(&self, step: &str, reloads: usize) -> Result<()> {
         let results = std::mem::take(&mut *self.results.lock().expect("lock poisoned"));
         let errors: Vec<_> =
             results.iter().flatten().filter(|response| !response.ends_with(" 200")).collect();
@@ -218,7 +220,7 @@ impl Drop for SiteLoad {
 }
 
 /// Writes a release that answers with `name` to the folder of that name.
-pub(crate) fn release(user: &Workstation, name: &str, manifest: Option<&str>) -> Result<()> {
+pub(crate) fn write_site_release(user: &Workstation, name: &str, manifest: Option<&str>) -> Result<()> {
     let folder = user.home.join(name);
     fs::create_dir_all(folder.join("bin"))?;
     fs::write(folder.join("name"), name)?;
@@ -230,9 +232,9 @@ pub(crate) fn release(user: &Workstation, name: &str, manifest: Option<&str>) ->
         .context("write a manifest")
 }
 
-/// Everything on a host that has our name, is a service account's, or belongs to Caddy.
+/// Lists the files, accounts and processes that Deployinator, its services or Caddy left on a host.
 pub(crate) fn leftovers(user: &Workstation, host: usize) -> Result<String> {
-    // The first two are mount points in the lab, and stay as empty folders.
+    // `/etc/deployinator` and `/var/lib/deployinator` are mount points in the lab, so they remain as empty folders.
     let script = "find /etc/deployinator /var/lib/deployinator /usr/local -mindepth 1 ! -path /usr/local/bin; \
                   find /etc /run /var/lib /var/log -maxdepth 5 \\( -path /run/host -o -path /var/lib/apt \\) -prune -o \\( -name '*deployinator*' -o -name caddy \\) \
                   ! -path /etc/deployinator ! -path /var/lib/deployinator -print; \

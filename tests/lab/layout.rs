@@ -12,7 +12,7 @@ pub(crate) const SERVICE_PORT: u16 = 8100;
 /// A service that all hosts declare.
 #[derive(Debug, Clone)]
 pub(crate) struct ServiceConfig {
-    /// Its name, and its group's.
+    /// The name of the service, and of its target group.
     pub(crate) name: &'static str,
     pub(crate) port: u16,
     /// Its target group, unless it is headless.
@@ -23,7 +23,7 @@ pub(crate) struct ServiceConfig {
 
 impl ServiceConfig {
     /// A service behind a balancer.
-    pub(crate) fn behind(name: &'static str, port: u16, group: GroupOptions) -> Self {
+    pub(crate) fn balanced(name: &'static str, port: u16, group: GroupOptions) -> Self {
         Self { name, port, group: Some(GroupOptions { port, ..group }), extra_config: String::new() }
     }
 
@@ -36,9 +36,9 @@ impl ServiceConfig {
 /// The hosts' release store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Store {
-    /// Nix, which fetches them from the binary cache.
+    /// Nix fetches releases from the binary cache.
     Nix,
-    /// The agent, in its state directory.
+    /// The agent keeps releases in its state directory.
     Directory,
 }
 
@@ -56,16 +56,17 @@ pub(crate) struct Layout {
     pub(crate) kind: BalancerKind,
     /// Makes HAProxy emulate an NLB that keeps using a deregistered target for this long.
     pub(crate) lag: Option<Duration>,
-    /// The duration of long requests, in milliseconds. It must be shorter than a drain, which cuts the rest off.
+    /// The duration of long requests, in milliseconds. It must be shorter than a drain, because the balancer aborts
+    /// requests that outlast the drain.
     pub(crate) long_ms: RangeInclusive<u64>,
 }
 
-/// Five hosts, and one service behind a group.
+/// Five hosts, and one service behind a target group.
 impl Default for Layout {
     fn default() -> Self {
         Self {
             hosts: 5,
-            services: vec![ServiceConfig::behind(WEB, SERVICE_PORT, instances())],
+            services: vec![ServiceConfig::balanced(WEB, SERVICE_PORT, instance_target_group())],
             store: Store::Nix,
             cloud: Settings::default(),
             kind: BalancerKind::Application,
@@ -86,7 +87,7 @@ pub(crate) struct Resources<'a> {
 }
 
 impl Layout {
-    /// The configuration of each host; `arns` are those of the services' groups.
+    /// The configuration of each host. `arns` maps each service to the ARN of its target group.
     pub(crate) fn configuration(&self, resources: &Resources<'_>, arns: &BTreeMap<&str, String>) -> String {
         let Resources { cache, key, timeline } = resources;
         let (tag, value) = TAG;
@@ -140,8 +141,8 @@ poll = "5s"
     }
 }
 
-/// A group whose targets are its instances.
-pub(crate) fn instances() -> GroupOptions {
+/// A target group whose targets are registered by instance id.
+pub(crate) fn instance_target_group() -> GroupOptions {
     // The delay exceeds the longest request, because an ALB cuts off requests that outlast it.
     GroupOptions {
         port: SERVICE_PORT,

@@ -28,9 +28,9 @@ const INIT: &str = "trap : TERM; echo up; while :; do sleep 3600 & wait $!; done
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct MachineOptions {
-    /// Environment of its agent.
+    /// The environment of the host's agent.
     pub(crate) environment: Vec<(String, String)>,
-    /// A size limit for its Nix store.
+    /// A size limit for the host's Nix store.
     pub(crate) store_bytes: Option<u64>,
     /// Boots a real systemd, which runs the agent from these programs. Otherwise the lab runs the agent.
     pub(crate) systemd: Option<Programs>,
@@ -38,7 +38,7 @@ pub(crate) struct MachineOptions {
     pub(crate) first_boot: Option<FirstBoot>,
     /// With a real systemd: none of our programs is installed.
     pub(crate) bare: bool,
-    /// With a real systemd: its root file system, instead of this machine's.
+    /// With a real systemd: the host's root file system. By default it is that of the machine that runs the lab.
     pub(crate) root: Option<PathBuf>,
     /// Whether its instance also has a public address.
     pub(crate) has_public_address: bool,
@@ -47,11 +47,11 @@ pub(crate) struct MachineOptions {
 /// A host. Dropping it cuts its power.
 #[derive(Debug)]
 pub(crate) struct Machine {
-    /// Its number in the network.
+    /// The host's number, which determines its name and address.
     pub(crate) number: u8,
-    /// Its address.
+    /// The host's address in the lab's network.
     pub(crate) address: Ipv4Addr,
-    /// Its disk.
+    /// The directory that serves as the host's disk.
     pub(crate) disk: PathBuf,
     options: MachineOptions,
     running: Option<Running>,
@@ -88,7 +88,7 @@ impl Machine {
         fs::write(self.disk.join("etc/deployinator.toml"), text).context("write a configuration")
     }
 
-    /// Switches it on. Its agent does not run yet, unless it has a systemd that starts it.
+    /// Switches the host on. The agent does not run yet, unless the host has a systemd that starts it.
     pub(crate) fn power_on(&mut self) -> Result<()> {
         ensure!(self.running.is_none(), "h{} is on already", self.number);
         self.running = Some(match &self.options.systemd {
@@ -112,7 +112,7 @@ impl Machine {
              {boot}; set +e; {INIT}"
         );
         let mut launcher = Command::new("ip");
-        cloud::without_own_account(&mut launcher);
+        cloud::clear_aws_env(&mut launcher);
         let mut launcher = launcher
             .args(["netns", "exec", &name, "unshare", "--mount", "--uts", "--ipc", "--pid", "--fork"])
             .args(["--kill-child", "--mount-proc", "--propagation", "private", "bash", "-c", &script])
@@ -132,12 +132,12 @@ impl Machine {
         Ok(Running { launcher, init_pid, agent: None })
     }
 
-    /// Whether it has power.
+    /// Whether the host has power.
     pub(crate) fn is_on(&self) -> bool {
         self.running.is_some()
     }
 
-    /// Kills all of its processes at once.
+    /// Kills all of the host's processes at once.
     pub(crate) fn power_off(&mut self) {
         let Some(mut running) = self.running.take() else { return };
         let _ = kill(running.init_pid, Signal::KILL);
@@ -149,7 +149,7 @@ impl Machine {
         }
     }
 
-    /// A command that runs on it.
+    /// A command that runs on the host.
     pub(crate) fn command(&self, program: &Path) -> Result<Command> {
         let running = self.running.as_ref().with_context(|| format!("h{} is off", self.number))?;
         let mut command = nsenter(running.init_pid);
@@ -188,7 +188,7 @@ impl Machine {
         Ok(ended)
     }
 
-    /// Kills its agent; what it supervises runs on.
+    /// Kills the host's agent. The services keep running.
     pub(crate) fn kill_agent(&mut self) -> Result<()> {
         self.signal_agent(Signal::KILL)?;
         let agent = self.running.as_mut().and_then(|running| running.agent.take());
@@ -196,11 +196,11 @@ impl Machine {
         Ok(())
     }
 
-    /// Suspends or resumes all of its processes, as a hypervisor can.
-    pub(crate) fn freeze(&self, frozen: bool) -> Result<()> {
+    /// Suspends or resumes all of the host's processes, as a hypervisor can.
+    pub(crate) fn set_suspended(&self, suspended: bool) -> Result<()> {
         let running = self.running.as_ref().with_context(|| format!("h{} is off", self.number))?;
         let host_namespace = namespace_of(running.init_pid)?;
-        let signal = if frozen { Signal::STOP } else { Signal::CONT };
+        let signal = if suspended { Signal::STOP } else { Signal::CONT };
         for pid in processes()? {
             // The process may already have exited.
             if namespace_of(pid).is_ok_and(|namespace| namespace == host_namespace) {
@@ -210,7 +210,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Its processes whose command line contains `pattern`.
+    /// The host's processes whose command line contains `pattern`.
     pub(crate) fn pids_of(&self, pattern: &str) -> Result<Vec<i32>> {
         let running = self.running.as_ref().with_context(|| format!("h{} is off", self.number))?;
         let host_namespace = namespace_of(running.init_pid)?;
@@ -253,7 +253,7 @@ pub(crate) fn kill(pid: i32, signal: Signal) -> Result<()> {
 /// A command prefix that enters the namespaces of the process `init_pid`.
 fn nsenter(init_pid: i32) -> Command {
     let mut command = Command::new("nsenter");
-    cloud::without_own_account(&mut command);
+    cloud::clear_aws_env(&mut command);
     command.args(["-t", &init_pid.to_string(), "--mount", "--uts", "--ipc", "--net", "--pid", "--"]);
     command.stdin(Stdio::null());
     command

@@ -13,7 +13,7 @@ use anyhow::{Context, Result, bail, ensure};
 
 /// The bridge, with the address of this process.
 const BRIDGE: &str = "br0";
-/// This process, as hosts see it.
+/// The address at which hosts reach this process.
 pub(crate) const LAB_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
 /// The address of the fake metadata service, inside the lab's network namespace.
 const METADATA: &str = "169.254.169.254";
@@ -44,8 +44,8 @@ impl Net {
         // Keep the namespace names private to this scenario.
         run(&["mount", "-t", "tmpfs", "tmpfs", "/run/netns"])?;
         run(&["ip", "link", "set", "lo", "up"])?;
-        // Without a fixed MAC address, a bridge uses the lowest of its ports. That can change when a host is added, and
-        // the other hosts notice too late.
+        // Without a fixed MAC address, a bridge uses the lowest MAC address among its ports. That can change when a
+        // host is added, which leaves the other hosts with stale ARP entries.
         run(&["ip", "link", "add", BRIDGE, "address", MAC_ADDRESS, "type", "bridge"])?;
         run(&["ip", "addr", "add", &format!("{LAB_ADDRESS}/16"), "dev", BRIDGE])?;
         run(&["ip", "addr", "add", &format!("{METADATA}/32"), "dev", BRIDGE])?;

@@ -12,7 +12,7 @@ use crate::fleet::{Lab, WEB};
 /// Where the time of a rollout went.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct TimeBreakdown {
-    /// Targets that drained, or were on their way into service.
+    /// Time in which a target was draining or registering.
     balancer: Duration,
     /// The service's stops and starts.
     service: Duration,
@@ -21,28 +21,28 @@ pub(crate) struct TimeBreakdown {
 }
 
 impl TimeBreakdown {
-    /// Measures the rollout that began at `pushed`. The balancer's counters must have been reset before it.
-    pub(crate) async fn of(lab: &Lab, pushed: SystemTime, soak: Duration) -> Result<Self> {
+    /// Measures the rollout that began at `pushed_at`. The balancer's counters must have been reset before it.
+    pub(crate) async fn measure(lab: &Lab, pushed_at: SystemTime, soak: Duration) -> Result<Self> {
         let samples = lab.cloud.samples(WEB).await.context("read the samples")?;
         let marks = Mark::read(&lab.timeline()).context("read the service's timeline")?;
         let hosts = u32::try_from(lab.hosts.len()).context("too many hosts")?;
         Ok(Self {
             balancer: balancer_time(&samples),
-            service: restart_time(&marks, pushed),
+            service: restart_time(&marks, pushed_at),
             soak: soak * hosts,
         })
     }
 
-    /// Formats the figures of a rollout with the duration `took`.
-    pub(crate) fn figures(&self, name: &str, took: Duration) -> String {
+    /// Formats the measurements of a rollout that lasted for `elapsed`.
+    pub(crate) fn summary(&self, name: &str, elapsed: Duration) -> String {
         let Self { balancer, service, soak } = *self;
         let baseline = balancer + service + soak;
-        let [took, baseline, balancer, service, soak] =
-            [took, baseline, balancer, service, soak].map(|time| time.as_secs_f64());
+        let [elapsed, baseline, balancer, service, soak] =
+            [elapsed, baseline, balancer, service, soak].map(|time| time.as_secs_f64());
         format!(
-            "figures: {name}: overhead {:.3}: {took:.2} s, of which the balancer took {balancer:.2} s, the service {service:.2} s, and the \
+            "figures: {name}: overhead {:.3}: {elapsed:.2} s, of which the balancer took {balancer:.2} s, the service {service:.2} s, and the \
              soak {soak:.2} s",
-            took / baseline
+            elapsed / baseline
         )
     }
 }
@@ -59,15 +59,15 @@ fn balancer_time(samples: &[Sample]) -> Duration {
 /// The total time from SIGTERM to exit, and from process start to listening.
 fn restart_time(marks: &[Mark], since: SystemTime) -> Duration {
     let since_then = || marks.iter().filter(|mark| since <= mark.at);
-    let until = |from: &Mark, moment| {
+    let time_until = |from: &Mark, moment| {
         let ended = since_then()
             .find(|mark| mark.host == from.host && mark.moment == moment && from.at <= mark.at)?;
         ended.at.duration_since(from.at).ok()
     };
     since_then()
         .filter_map(|mark| match mark.moment {
-            Moment::Signalled => until(mark, Moment::Stopped),
-            Moment::Started => until(mark, Moment::Listening),
+            Moment::Signalled => time_until(mark, Moment::Stopped),
+            Moment::Started => time_until(mark, Moment::Listening),
             _ => None,
         })
         .sum()

@@ -43,7 +43,7 @@ StrictModes no
 END
 "#;
 
-/// Adds the lab's SSH configuration and CA to the page's commands.
+/// Adds the lab's SSH configuration and CA to commands from the documentation.
 const WRAPPER: &str = r#"deployinator() {
     case $* in
         setup*--domain*) (cd && "$CLI" "$@" --ssh-config ssh_config $ACME) ;;
@@ -125,8 +125,9 @@ impl Workstation {
     pub(crate) fn trust(&self, index: usize) -> Result<()> {
         let host = &self.hosts[index];
         let key = fs::read_to_string(host.disk.join("host_key.pub"))?;
-        let mut known = fs::File::options().create(true).append(true).open(self.home.join("known_hosts"))?;
-        Ok(write!(known, "{} {key}", host.address)?)
+        let mut known_hosts =
+            fs::File::options().create(true).append(true).open(self.home.join("known_hosts"))?;
+        Ok(write!(known_hosts, "{} {key}", host.address)?)
     }
 
     /// Runs a script as root on a host, and returns its output.
@@ -139,7 +140,7 @@ impl Workstation {
     }
 
     /// The lab's folder, which all hosts can read.
-    pub(crate) fn shared(&self) -> &Path {
+    pub(crate) fn shared_dir(&self) -> &Path {
         self.dir.path()
     }
 
@@ -172,15 +173,15 @@ impl Workstation {
     }
 
     /// Runs a command that uses SSH. OpenSSH ignores `HOME`, so it needs the path of its configuration.
-    pub(crate) async fn over_ssh(&self, arguments: &str, code: i32) -> Result<String> {
+    pub(crate) async fn cli_over_ssh(&self, arguments: &str, code: i32) -> Result<String> {
         self.cli(&format!("{arguments} --ssh-config ssh_config"), code).await
     }
 
     pub(crate) async fn setup(&self, arguments: &str, code: i32) -> Result<String> {
-        self.over_ssh(&format!("setup {arguments}"), code).await
+        self.cli_over_ssh(&format!("setup {arguments}"), code).await
     }
 
-    /// Runs a page's commands, in the folder `shop` once that exists, and checks their exit code.
+    /// Runs commands from the documentation, in the folder `shop` once that exists, and checks their exit code.
     pub(crate) async fn run_script(&self, commands: &str, code: i32) -> Result<String> {
         let project = self.home.join("shop");
         let mut shell = Command::new("sh");

@@ -7,24 +7,24 @@ use tokio::time::timeout;
 
 use crate::fixture::{TestFleet, WAIT_TIMEOUT, poll_until};
 
-/// Runs `deployinator ARGUMENTS` against the agents `at`. Returns the exit code, and stdout followed by stderr.
-pub async fn run_cli(fixture: &TestFleet, at: &[usize], arguments: &str) -> Result<(i32, String)> {
-    run_cli_with(fixture, &[], at, arguments).await
+/// Runs `deployinator ARGUMENTS` against the agents of `hosts`. Returns the exit code, and stdout followed by stderr.
+pub async fn run_cli(fixture: &TestFleet, hosts: &[usize], arguments: &str) -> Result<(i32, String)> {
+    run_cli_with(fixture, &[], hosts, arguments).await
 }
 
 /// Like [`run_cli`], with extra environment variables, such as the caller's credentials.
 pub async fn run_cli_with(
     fixture: &TestFleet,
     environment: &[(String, String)],
-    at: &[usize],
+    hosts: &[usize],
     arguments: &str,
 ) -> Result<(i32, String)> {
     let mut command = fixture.fleet.cli();
-    demo::cloud::without_own_account(&mut command);
+    demo::cloud::clear_aws_env(&mut command);
     let mut command = tokio::process::Command::from(command);
     command.env("XDG_CONFIG_HOME", fixture.dir()).envs(environment.iter().cloned());
     let agents: Vec<String> =
-        at.iter().map(|number| fixture.fleet.agents[*number].address.to_string()).collect();
+        hosts.iter().map(|number| fixture.fleet.agents[*number].address.to_string()).collect();
     command.env("DEPLOYINATOR_AGENTS", agents.join(",")).env("USER", "ann");
     command.args(arguments.split(' ')).stdin(Stdio::null()).kill_on_drop(true);
     let output = timeout(WAIT_TIMEOUT * 2, command.output()).await;
@@ -35,8 +35,8 @@ pub async fn run_cli_with(
 }
 
 /// Like [`run_cli`], but requires exit code 0.
-pub async fn run_ok(fixture: &TestFleet, at: &[usize], arguments: &str) -> Result<String> {
-    let (code, text) = run_cli(fixture, at, arguments).await?;
+pub async fn run_ok(fixture: &TestFleet, hosts: &[usize], arguments: &str) -> Result<String> {
+    let (code, text) = run_cli(fixture, hosts, arguments).await?;
     ensure!(code == 0, "`{arguments}` exited with {code}: {text}");
     Ok(text)
 }
@@ -45,11 +45,11 @@ pub async fn run_ok(fixture: &TestFleet, at: &[usize], arguments: &str) -> Resul
 pub async fn expect_exit(
     fixture: &TestFleet,
     environment: &[(String, String)],
-    at: usize,
+    host: usize,
     arguments: &str,
     (code, expected): (i32, &str),
 ) -> Result<String> {
-    let (actual, output) = run_cli_with(fixture, environment, &[at], arguments).await?;
+    let (actual, output) = run_cli_with(fixture, environment, &[host], arguments).await?;
     ensure!(
         actual == code && output.contains(expected),
         "`{arguments}` exited with {actual}, expected {code} and {expected:?}: {output}"
@@ -57,7 +57,7 @@ pub async fn expect_exit(
     Ok(output)
 }
 
-/// Repeats a command at the first agent until its output has these words.
+/// Repeats a command at the first agent until its output contains `needle`.
 pub async fn wait_for_output(fixture: &TestFleet, arguments: &str, needle: &str) -> Result<String> {
     let output = async || run_cli(fixture, &[0], arguments).await.ok().map(|(_, output)| output);
     poll_until(&format!("`{arguments}` says {needle:?}"), async || {

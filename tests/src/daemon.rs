@@ -22,7 +22,7 @@ pub struct AgentCommand {
 
 /// The result of an [`AgentCommand`].
 #[derive(Debug)]
-pub struct Ended {
+pub struct AgentExit {
     /// Its exit code.
     pub code: i32,
     /// Its stderr, then its stdout.
@@ -36,7 +36,7 @@ impl AgentCommand {
         Self { program: program.to_owned(), config: config.to_owned(), environment: Vec::new() }
     }
 
-    /// Replaces a part of its configuration, which must be there.
+    /// Replaces `part` in the configuration file. Fails if the file does not contain it.
     pub fn replace(&self, part: &str, with: &str) -> Result<()> {
         let text = fs::read_to_string(&self.config)?;
         anyhow::ensure!(text.contains(part), "{part:?} is not in the configuration:\n{text}");
@@ -44,19 +44,19 @@ impl AgentCommand {
     }
 
     /// Runs the agent until it exits.
-    pub async fn run_to_exit(&self) -> Result<Ended> {
+    pub async fn run_to_exit(&self) -> Result<AgentExit> {
         self.run_subcommand("run").await
     }
 
     /// Runs the agent's `check` subcommand.
-    pub async fn check(&self) -> Result<Ended> {
+    pub async fn check(&self) -> Result<AgentExit> {
         self.run_subcommand("check").await
     }
 
-    async fn run_subcommand(&self, verb: &str) -> Result<Ended> {
+    async fn run_subcommand(&self, subcommand: &str) -> Result<AgentExit> {
         let mut command = Command::new(&self.program);
         command.envs(self.environment.iter().cloned());
-        command.arg(verb).arg("--config").arg(&self.config).stdin(Stdio::null()).kill_on_drop(true);
+        command.arg(subcommand).arg("--config").arg(&self.config).stdin(Stdio::null()).kill_on_drop(true);
         let result = timeout(WAIT_TIMEOUT, command.output())
             .await
             .with_context(|| format!("waited {WAIT_TIMEOUT:?} until the agent exited"))?
@@ -65,6 +65,6 @@ impl AgentCommand {
             String::from_utf8_lossy(&result.stderr).into_owned() + &String::from_utf8_lossy(&result.stdout);
         anyhow::ensure!(!output.lines().any(demo::failure::is_panic), "{output}");
         let code = result.status.code().with_context(|| format!("ended by {}\n{output}", result.status))?;
-        Ok(Ended { code, output })
+        Ok(AgentExit { code, output })
     }
 }

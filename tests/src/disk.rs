@@ -10,11 +10,11 @@ use std::{
 use anyhow::{Context, Result, bail};
 use demo::fleet::Agent;
 
-/// Large enough for the state of a small fleet, and for the reserve that staging leaves.
+/// The disk's size: enough for the state of a small fleet, plus the space that staging a release must leave free.
 const BYTES: u64 = 128 << 20;
 /// The number of inodes.
-const FILES: u64 = 2000;
-/// Fills what is left of a disk.
+const INODES: u64 = 2000;
+/// The name of the file that takes up a disk's free space.
 const BALLAST: &str = "ballast";
 
 /// A disk that holds the state directory of one host, and nothing else.
@@ -26,9 +26,9 @@ pub struct Disk {
 
 impl Disk {
     /// Mounts an empty disk for an agent that was never started.
-    pub fn of(agent: &Agent) -> Result<Self> {
+    pub fn mount_for(agent: &Agent) -> Result<Self> {
         fs::create_dir_all(&agent.state)?;
-        let options = format!("size={BYTES},nr_inodes={FILES},mode=700");
+        let options = format!("size={BYTES},nr_inodes={INODES},mode=700");
         mount(&["-t", "tmpfs", "-o", &options, "tmpfs"], &agent.state)?;
         Ok(Self { path: agent.state.clone(), read_only: None })
     }
@@ -38,12 +38,12 @@ impl Disk {
         self.fill_leaving(0)
     }
 
-    /// Fills the disk, and leaves the agent no reserve.
+    /// Fills the disk, including the space that the agent has reserved.
     ///
     /// # Errors
-    /// The reserve cannot be removed, or a write fails for another reason.
+    /// The reserve cannot be removed, or a write fails for a reason other than a full disk.
     pub fn fill_including_reserve(&self) -> Result<()> {
-        // The agent would refill the reserve on a disk that still has room.
+        // Fill the disk first, because the agent would recreate its reserve on a disk that still has room.
         self.fill()?;
         self.remove_reserve()?;
         self.fill()
@@ -69,7 +69,7 @@ impl Disk {
     }
 
     /// Creates files until only `left` inodes are free.
-    pub fn leave_room_for(&self, left: u64) -> Result<()> {
+    pub fn fill_inodes_leaving(&self, left: u64) -> Result<()> {
         let dir = self.path.join("files");
         fs::create_dir_all(&dir)?;
         let mut number = 0;
@@ -80,9 +80,9 @@ impl Disk {
         Ok(())
     }
 
-    /// Makes the subdirectory `below` read-only, or the whole disk if it is empty. Open files stay writable.
-    pub fn make_read_only(&mut self, below: &str) -> Result<()> {
-        let path = self.path.join(below);
+    /// Makes `subdir` read-only, or the whole disk if it is the empty string. Open files stay writable.
+    pub fn make_read_only(&mut self, subdir: &str) -> Result<()> {
+        let path = self.path.join(subdir);
         let source = path.display().to_string();
         mount(&["--bind", &source], &path)?;
         self.read_only = Some(path.clone());
@@ -95,11 +95,11 @@ impl Disk {
             mount(&["-o", "remount,bind,rw"], &path)?;
         }
         remove(&self.path.join(BALLAST))?;
-        self.make_room_for_files()
+        self.free_inodes()
     }
 
-    /// Removes the files that [`Self::leave_room_for`] created.
-    pub fn make_room_for_files(&self) -> Result<()> {
+    /// Removes the files that [`Self::fill_inodes_leaving`] created.
+    pub fn free_inodes(&self) -> Result<()> {
         remove(&self.path.join("files"))
     }
 }

@@ -19,7 +19,7 @@ use crate::Certificate;
 
 /// A web server with files. It ends with the test's runtime.
 #[derive(Clone)]
-pub struct Files {
+pub struct FileServer {
     scheme: &'static str,
     address: SocketAddr,
     inner: Arc<Mutex<Inner>>,
@@ -34,7 +34,7 @@ struct Inner {
     token: Option<String>,
 }
 
-impl Files {
+impl FileServer {
     /// Starts an empty server on a free loopback port.
     pub async fn start() -> Result<Self> {
         Self::start_at(SocketAddr::from(([127, 0, 0, 1], 0))).await
@@ -53,7 +53,7 @@ impl Files {
         Ok(files)
     }
 
-    /// On a free port of loopback, over TLS with this certificate.
+    /// Like [`Self::start`], over TLS with this certificate.
     pub async fn start_tls(certificate: &Certificate) -> Result<Self> {
         let (files, listener) = Self::listen("https", SocketAddr::from(([127, 0, 0, 1], 0))).await?;
         let server = files.clone();
@@ -106,12 +106,12 @@ impl Files {
     }
 
     /// Requires this token, in the header `private-token` or the parameter `private_token`.
-    pub fn require(&self, token: &str) {
+    pub fn require_token(&self, token: &str) {
         self.with(|inner| inner.token = Some(token.to_owned()));
     }
 
-    fn with<T>(&self, then: impl FnOnce(&mut Inner) -> T) -> T {
-        then(&mut self.inner.lock().unwrap_or_else(PoisonError::into_inner))
+    fn with<T>(&self, action: impl FnOnce(&mut Inner) -> T) -> T {
+        action(&mut self.inner.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     async fn respond(&self, stream: impl AsyncRead + AsyncWrite + Unpin) -> Option<()> {
@@ -129,8 +129,8 @@ impl Files {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let header = |name: &str| {
             lines.iter().find_map(|line| {
-                let (found, value) = line.split_once(": ")?;
-                found.eq_ignore_ascii_case(name).then(|| value.to_owned())
+                let (key, value) = line.split_once(": ")?;
+                key.eq_ignore_ascii_case(name).then(|| value.to_owned())
             })
         };
         let condition = header("if-range").or_else(|| header("if-match"));
@@ -149,8 +149,9 @@ impl Files {
             let tag = format!("\"{:x}\"", hasher.finish());
             let offset = header("range")
                 .and_then(|range| range.strip_prefix("bytes=")?.strip_suffix('-')?.parse().ok());
-            let from = offset
-                .filter(|from| *from < file.len() && condition.as_ref().is_none_or(|wanted| *wanted == tag));
+            let from = offset.filter(|from| {
+                *from < file.len() && condition.as_ref().is_none_or(|expected| *expected == tag)
+            });
             let mut rest = file[from.unwrap_or_default()..].to_vec();
             let status = match from {
                 Some(from) => {

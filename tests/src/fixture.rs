@@ -27,19 +27,20 @@ mod orphans;
 mod teardown;
 
 use crate::{
-    follower::Follower,
-    rpc::{by, client},
+    rpc::{client, test_operator},
     views,
+    watcher::RolloutWatcher,
 };
 
 /// The timeout of every wait, long enough for a busy machine.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(45);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The pause after each request of a load's eight short callers. One request every 3 ms leaves CPU for the agents.
+/// The pause after each short request of a load. Its eight workers together then send about one request every 3 ms,
+/// which leaves CPU for the agents.
 pub const THINK_TIME: Duration = Duration::from_millis(25);
 
 /// The extension of the file in which a migration counts its runs.
-const RUNS: &str = "migrations";
+const MIGRATION_LOG_EXTENSION: &str = "migrations";
 
 /// Fast enough for tests, slow enough for a busy machine.
 const TIMERS: &str = "\n[timers]\nheartbeat = \"200ms\"\nelection_min = \"800ms\"\nelection_max = \"1500ms\"\n\
@@ -62,7 +63,7 @@ pub fn policy() -> v1::Policy {
 pub struct TestFleet {
     /// The agents.
     pub fleet: Fleet,
-    /// In front of the fleet, unless the service is headless.
+    /// The load balancer in front of the fleet. `None` if the service is headless.
     pub balancer: Option<Server>,
     programs: Programs,
     dir: ScratchDir,
@@ -98,8 +99,8 @@ impl TestFleet {
     /// A program is missing, or an instance cannot be launched.
     pub async fn in_cloud(hosts: usize, cloud: &Cloud, service: &str) -> Result<Self> {
         let account = Some(cloud.account());
-        let shape = FleetOptions { hosts, account, service: service.to_owned(), ..FleetOptions::default() };
-        let fixture = Self::from_shape(shape, None, "", Fleet::new)?;
+        let options = FleetOptions { hosts, account, service: service.to_owned(), ..FleetOptions::default() };
+        let fixture = Self::from_options(options, None, "", Fleet::new)?;
         for agent in &fixture.fleet.agents {
             cloud.launch(agent).await?;
         }
@@ -111,34 +112,34 @@ impl TestFleet {
         balancer: Option<Server>,
         extra: &str,
         service: &str,
-        fleet: fn(&Path, &FleetOptions, Programs) -> Result<Fleet>,
+        new_fleet: fn(&Path, &FleetOptions, Programs) -> Result<Fleet>,
     ) -> Result<Self> {
         let url = balancer.as_ref().map(Server::admin_url);
-        let shape =
+        let options =
             FleetOptions { hosts, balancer: url, service: service.to_owned(), ..FleetOptions::default() };
-        Self::from_shape(shape, balancer, extra, fleet)
+        Self::from_options(options, balancer, extra, new_fleet)
     }
 
-    fn from_shape(
-        shape: FleetOptions,
+    fn from_options(
+        options: FleetOptions,
         balancer: Option<Server>,
         extra: &str,
-        fleet: fn(&Path, &FleetOptions, Programs) -> Result<Fleet>,
+        new_fleet: fn(&Path, &FleetOptions, Programs) -> Result<Fleet>,
     ) -> Result<Self> {
         orphans::adopt_and_clean_up_when_interrupted();
         let dir =
             tempfile::Builder::new().prefix("deployinator-test-").tempdir().context("create a directory")?;
         let programs = Programs::find()?;
-        let shape = FleetOptions { extra: format!("{TIMERS}{extra}"), ..shape };
-        let fleet = fleet(dir.path(), &shape, programs.clone())?;
+        let options = FleetOptions { extra: format!("{TIMERS}{extra}"), ..options };
+        let fleet = new_fleet(dir.path(), &options, programs.clone())?;
         Ok(Self { fleet, balancer, programs, dir: dir.into() })
     }
 
-    /// A fleet behind a balancer that has formed; it runs nothing yet.
+    /// Starts a fleet behind a balancer, and waits until its cluster has formed. It runs no release yet.
     pub async fn formed(hosts: usize) -> Result<Self> {
         let mut fixture = Self::new(hosts).await?;
         fixture.fleet.start_all()?;
-        fixture.fleet.formed().await?;
+        fixture.fleet.wait_until_formed().await?;
         Ok(fixture)
     }
 
@@ -158,7 +159,7 @@ impl TestFleet {
     pub async fn serve(&self, recipe: &Recipe) -> Result<v1::PushResponse> {
         let source = self.release(recipe)?;
         let push = self.push(&source, policy()).await?;
-        let ended = self.watch(&push).ended().await?;
+        let ended = self.watch(&push).wait_for_end().await?;
         ensure!(ended.exit_code == 0, "{} ended with {ended:#?}", recipe.name);
         Ok(push)
     }
@@ -178,25 +179,29 @@ impl TestFleet {
     /// Writes a release, and returns the path to push.
     pub fn release(&self, recipe: &Recipe) -> Result<String> {
         let dir = self.dir.path().join("pushed");
-        let path = releases::write(&dir, recipe, &self.programs.service, &self.runs_file(&recipe.name))
+        let path = releases::write(&dir, recipe, &self.programs.service, &self.migration_log(&recipe.name))
             .context("write a release")?;
         Ok(path.display().to_string())
     }
 
-    fn runs_file(&self, release: &str) -> PathBuf {
-        self.dir.path().join(format!("{release}.{RUNS}"))
+    fn migration_log(&self, release: &str) -> PathBuf {
+        self.dir.path().join(format!("{release}.{MIGRATION_LOG_EXTENSION}"))
     }
 
-    /// How often the migration of this release was run, as it counted itself.
+    /// How often the migration of this release has run, according to the log that the migration writes.
     #[must_use]
-    pub fn migrations_of(&self, release: &str) -> usize {
-        releases::runs(&self.runs_file(release))
+    pub fn migration_count(&self, release: &str) -> usize {
+        releases::migration_runs(&self.migration_log(release))
     }
 
     /// Pushes through the first agent that runs.
     pub async fn push(&self, source: &str, policy: v1::Policy) -> Result<v1::PushResponse> {
-        let number =
-            self.fleet.agents.iter().position(demo::fleet::Agent::runs).context("no agent is running")?;
+        let number = self
+            .fleet
+            .agents
+            .iter()
+            .position(demo::fleet::Agent::is_running)
+            .context("no agent is running")?;
         Ok(self.push_at(number, source, Some(policy)).await??)
     }
 
@@ -211,7 +216,7 @@ impl TestFleet {
             service: SERVICE.into(),
             source: source.into(),
             policy,
-            by: by("a test"),
+            by: test_operator("a test"),
             provenance: None,
             basis: None,
             also: Vec::new(),
@@ -224,16 +229,16 @@ impl TestFleet {
 
     /// Follows a rollout from its start, at whichever agent answers.
     #[must_use]
-    pub fn watch(&self, push: &v1::PushResponse) -> Follower {
+    pub fn watch(&self, push: &v1::PushResponse) -> RolloutWatcher {
         self.watch_without(push, &[])
     }
 
     /// Follows a rollout from its start, at any agent but these.
     #[must_use]
-    pub fn watch_without(&self, push: &v1::PushResponse, excluded: &[usize]) -> Follower {
+    pub fn watch_without(&self, push: &v1::PushResponse, excluded: &[usize]) -> RolloutWatcher {
         let numbers = (0..self.fleet.agents.len()).filter(|number| !excluded.contains(number));
         let addresses = numbers.map(|number| self.fleet.agents[number].address).collect();
-        Follower::new(addresses, push.rollout, push.after)
+        RolloutWatcher::new(addresses, push.rollout, push.after)
     }
 
     /// All events of the service, from one agent.
@@ -264,16 +269,17 @@ impl TestFleet {
 
     /// The service's pid on each host, once all have reported it to the leader.
     pub async fn pids(&mut self) -> Result<BTreeMap<String, u32>> {
-        let all = |status: &v1::StatusResponse| {
+        let all_reported = |status: &v1::StatusResponse| {
             views::web(status).is_some_and(|web| web.hosts.iter().all(|host| host.pid.is_some()))
         };
-        let status = self.fleet.wait_for("every host has reported its pid", WAIT_TIMEOUT, all).await?;
+        let status =
+            self.fleet.wait_for("every host has reported its pid", WAIT_TIMEOUT, all_reported).await?;
         let web = views::web(&status).context("missing service")?;
         Ok(web.hosts.iter().filter_map(|host| Some((host.host.clone(), host.pid?))).collect())
     }
 
     /// Waits until every host serves `release`, in service and with nothing under way.
-    pub async fn all_on(&mut self, release: &str) -> Result<v1::StatusResponse> {
+    pub async fn wait_until_all_serve(&mut self, release: &str) -> Result<v1::StatusResponse> {
         let settled = |status: &v1::StatusResponse| {
             views::web(status).is_some_and(|web| {
                 web.active.is_none()
@@ -288,10 +294,10 @@ impl TestFleet {
     }
 
     /// The release that the service reports on each host, bypassing the balancer.
-    pub async fn answers(&self) -> Result<Vec<String>> {
+    pub async fn served_releases(&self) -> Result<Vec<String>> {
         let mut releases = Vec::new();
         for agent in &self.fleet.agents {
-            releases.push(views::answer(agent.address.ip()).await?);
+            releases.push(views::query_release(agent.address.ip()).await?);
         }
         Ok(releases)
     }
@@ -300,7 +306,7 @@ impl TestFleet {
     pub fn load(&self) -> Result<Load> {
         let balancer = self.balancer.as_ref().context("missing balancer")?;
         let options = LoadOptions::new(balancer.data_address());
-        let options = LoadOptions { long_ms: 100..=600, think: THINK_TIME, ..options };
+        let options = LoadOptions { long_ms: 100..=600, think_time: THINK_TIME, ..options };
         Ok(Load::start_for_test(options))
     }
 
@@ -308,10 +314,11 @@ impl TestFleet {
     pub async fn wait_at(
         &self,
         number: usize,
-        what: &str,
+        description: &str,
         predicate: impl Fn(&v1::StatusResponse) -> bool,
     ) -> Result<v1::StatusResponse> {
-        let polled = poll_until(what, async || self.fleet.status_of(number).await.ok().filter(&predicate));
+        let polled =
+            poll_until(description, async || self.fleet.status_of(number).await.ok().filter(&predicate));
         match polled.await {
             Ok(status) => Ok(status),
             Err(error) => {
@@ -320,25 +327,28 @@ impl TestFleet {
         }
     }
 
-    /// The number of the host of this name.
+    /// The index of the host with this name.
     pub fn number(&self, host: &str) -> Result<usize> {
-        self.fleet.number(host).with_context(|| format!("no host {host}"))
+        self.fleet.index_of(host).with_context(|| format!("no host {host}"))
     }
 
-    /// The number of a host that is none of these.
+    /// The index of any host that is not in `numbers`.
     pub fn other_than(&self, numbers: &[usize]) -> Result<usize> {
         (0..self.fleet.agents.len()).find(|number| !numbers.contains(number)).context("no other host")
     }
 }
 
-/// Polls until `poll` returns a value. `what` describes the condition in the timeout error.
-pub async fn poll_until<T>(what: &str, mut poll: impl AsyncFnMut() -> Option<T>) -> Result<T> {
+/// Polls until `poll` returns a value. `description` names the condition in the timeout error.
+pub async fn poll_until<T>(description: &str, mut poll: impl AsyncFnMut() -> Option<T>) -> Result<T> {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         if let Some(found) = poll().await {
             return Ok(found);
         }
-        ensure!(Instant::now() < deadline, missed_deadline(format!("waited {WAIT_TIMEOUT:?} until {what}")));
+        ensure!(
+            Instant::now() < deadline,
+            missed_deadline(format!("waited {WAIT_TIMEOUT:?} until {description}"))
+        );
         sleep(POLL_INTERVAL).await;
     }
 }

@@ -11,7 +11,7 @@ use tokio::{
 
 use crate::{TestFleet, WAIT_TIMEOUT};
 
-/// Each agent has its own loopback address.
+/// All agents can use the same port, because each has its own loopback address.
 const METRICS_PORT: u16 = 7102;
 
 /// Adds `[metrics]` to each agent's configuration, and returns the addresses.

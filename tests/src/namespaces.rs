@@ -7,13 +7,13 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 
-/// Set for a test that runs in its own namespace already.
-const INSIDE: &str = "DEPLOYINATOR_OWN_MOUNTS";
+/// The environment variable that tells a re-executed test that it already runs in its own namespace.
+const IN_NAMESPACE_VAR: &str = "DEPLOYINATOR_OWN_MOUNTS";
 
 /// Runs `body` in a private mount namespace, by re-executing the current test there. Its mounts vanish with its last
 /// process. Call this on the test's own thread, which the harness names after the test.
 pub async fn with_own_mounts<F: Future<Output = Result<()>>>(body: impl FnOnce() -> F) -> Result<()> {
-    if std::env::var_os(INSIDE).is_some() {
+    if std::env::var_os(IN_NAMESPACE_VAR).is_some() {
         return body().await;
     }
     let name = std::thread::current().name().context("the test's thread has no name")?.to_owned();
@@ -23,14 +23,14 @@ pub async fn with_own_mounts<F: Future<Output = Result<()>>>(body: impl FnOnce()
     let listing = Command::new(&program).args(filter).arg("--list").output().context("list the tests")?;
     let exists = String::from_utf8_lossy(&listing.stdout).contains(&format!("{name}: test"));
     ensure!(exists, "no test is named {name}");
-    let Some(mut command) = namespace(&["--mount", "--propagation", "private"]) else {
-        skipped("this machine allows no mounts");
+    let Some(mut command) = unshare_command(&["--mount", "--propagation", "private"]) else {
+        report_skip("this machine allows no mounts");
         return Ok(());
     };
     // Build here, so that Cargo does not run in the namespace.
     demo::programs::Programs::find()?;
     command.env_remove("CARGO");
-    command.arg(program).args(filter).arg("--nocapture").env(INSIDE, "1");
+    command.arg(program).args(filter).arg("--nocapture").env(IN_NAMESPACE_VAR, "1");
     let mut child = tokio::process::Command::from(command);
     let status =
         child.kill_on_drop(true).status().await.context("start this test in a namespace of its own")?;
@@ -38,44 +38,44 @@ pub async fn with_own_mounts<F: Future<Output = Result<()>>>(body: impl FnOnce()
     Ok(())
 }
 
-/// Says that a test cannot run on this machine. With `CI=true`, `cargo verify` counts that as a failure.
-pub fn skipped(why: &str) {
+/// Reports that a test cannot run on this machine. With `CI=true`, `cargo verify` counts that as a failure.
+pub fn report_skip(why: &str) {
     eprintln!("skipped: {why}");
 }
 
 /// A command prefix that advances a program's boot-time and monotonic clocks, if this machine allows that.
 #[must_use]
-pub fn ahead_by_secs(seconds: u64) -> Option<Vec<String>> {
+pub fn clock_offset_wrapper(seconds: u64) -> Option<Vec<String>> {
     let ahead = seconds.to_string();
-    let Some(command) = namespace(&["--time", "--boottime", &ahead, "--monotonic", &ahead]) else {
-        skipped("this machine allows no time namespaces");
+    let Some(command) = unshare_command(&["--time", "--boottime", &ahead, "--monotonic", &ahead]) else {
+        report_skip("this machine allows no time namespaces");
         return None;
     };
-    Some(words(&command))
+    Some(argv(&command))
 }
 
 /// A command prefix that runs a program as PID 1 of a new PID namespace, if this machine allows that.
 #[must_use]
 pub fn as_pid_1() -> Option<Vec<String>> {
-    let Some(command) = namespace(&["--pid", "--fork", "--kill-child", "--mount-proc"]) else {
-        skipped("this machine allows no PID namespaces");
+    let Some(command) = unshare_command(&["--pid", "--fork", "--kill-child", "--mount-proc"]) else {
+        report_skip("this machine allows no PID namespaces");
         return None;
     };
-    Some(words(&command))
+    Some(argv(&command))
 }
 
-fn words(command: &Command) -> Vec<String> {
-    let words = std::iter::once(command.get_program()).chain(command.get_args());
-    words.map(|word| word.to_string_lossy().into_owned()).collect()
+fn argv(command: &Command) -> Vec<String> {
+    let argv = std::iter::once(command.get_program()).chain(command.get_args());
+    argv.map(|arg| arg.to_string_lossy().into_owned()).collect()
 }
 
 /// An `unshare` command with these arguments, in a user namespace if necessary. `None` if it is not permitted.
-pub(crate) fn namespace(arguments: &[&str]) -> Option<Command> {
+pub(crate) fn unshare_command(arguments: &[&str]) -> Option<Command> {
     let as_root: &[&str] = &["--user", "--map-root-user"];
-    [&[], as_root].into_iter().find_map(|first| {
+    [&[], as_root].into_iter().find_map(|user_args| {
         let command = || {
             let mut command = Command::new("unshare");
-            command.args(first).args(arguments).arg("--");
+            command.args(user_args).args(arguments).arg("--");
             command
         };
         let mut probe = command();

@@ -11,11 +11,12 @@ use demo::releases::Recipe;
 
 use crate::{TestFleet, run_ok};
 
-/// Incompressible padding. It exceeds the socket buffers, so an interrupted download has received some of it.
+/// The size of a release's incompressible padding. It exceeds the socket buffers, so a client has received part of
+/// the archive by the time its download is interrupted.
 const NOISE_BYTES: u64 = 3 << 20;
 
 /// Packs a good release of this name. Returns its directory and its archive.
-pub async fn packed(fixture: &TestFleet, name: &str) -> Result<(PathBuf, PathBuf)> {
+pub async fn pack_release(fixture: &TestFleet, name: &str) -> Result<(PathBuf, PathBuf)> {
     let root = PathBuf::from(fixture.release(&Recipe::good(name))?);
     let mut noise = Vec::new();
     File::open("/dev/urandom")?.take(NOISE_BYTES).read_to_end(&mut noise)?;

@@ -1,4 +1,4 @@
-//! Kills and freezes agents and keepers at random moments.
+//! Kills or stalls (SIGSTOP) agents and keepers at random moments.
 
 use std::{fmt, time::Duration};
 
@@ -12,17 +12,17 @@ use crate::{fixture::TestFleet, processes, rng::Rng};
 /// The target of a fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Victim {
-    /// The agent of a host. It is started again, as the system would.
+    /// The agent of a host. After a kill the test restarts it, as an init system would.
     Agent(usize),
     /// The keeper of the service on a host. Its agent starts another one.
     Keeper(usize),
-    /// Both.
+    /// The agent and the keeper of a host.
     Both(usize),
     /// The agents of all hosts at once.
     AllAgents,
 }
 
-/// A scheduled kill or freeze.
+/// A scheduled kill or stall.
 #[derive(Debug, Clone, Copy)]
 pub struct ProcessFault {
     /// The delay after the previous fault.
@@ -31,14 +31,14 @@ pub struct ProcessFault {
     pub victim: Victim,
     /// SIGKILL if true, otherwise SIGSTOP.
     pub kill: bool,
-    /// Time until the agent is started again, or thaws.
+    /// The time until the agent is restarted or resumed.
     pub pause: Duration,
 }
 
 impl fmt::Display for ProcessFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { after, victim, kill, pause } = self;
-        let verb = if *kill { "kill" } else { "freeze" };
+        let verb = if *kill { "kill" } else { "stall" };
         write!(f, "after {after:?} {verb} {victim:?} for {pause:?}")
     }
 }
@@ -61,15 +61,15 @@ impl ProcessFault {
         (0..count).map(|_| kill()).collect()
     }
 
-    /// One to three freezes of agents in a fleet of `hosts`, some longer than every timeout.
+    /// One to three stalls of agents in a fleet of `hosts`, some longer than every timeout.
     #[must_use]
-    pub fn freezes(rng: &mut Rng, hosts: usize) -> Vec<Self> {
+    pub fn stalls(rng: &mut Rng, hosts: usize) -> Vec<Self> {
         let count = rng.number(1..=3);
-        let mut freeze = || {
+        let mut stall = || {
             let victim = Victim::Agent(rng.index(hosts));
             Self { after: rng.millis(0..=2000), victim, kill: false, pause: rng.millis(50..=7000) }
         };
-        (0..count).map(|_| freeze()).collect()
+        (0..count).map(|_| stall()).collect()
     }
 
     /// Injects the fault, then restarts or resumes the affected agents.
@@ -106,7 +106,7 @@ impl ProcessFault {
     }
 }
 
-/// A host whose keeper was killed a moment ago has none, and its agent is about to start one.
+/// Kills the host's keeper, if it has one. After a recent kill, the agent may not have started a new keeper yet.
 fn kill_keeper(agent: &Agent) {
     let keeper: Option<Pid> = processes::keeper_of(agent).ok();
     if let Some(keeper) = keeper {

@@ -88,8 +88,8 @@ impl Network {
     }
 
     /// Adds this latency in each direction.
-    pub fn delay(&self, by: Duration) {
-        self.change(|_, _| true, |link| link.delay = by);
+    pub fn delay(&self, latency: Duration) {
+        self.change(|_, _| true, |link| link.delay = latency);
     }
 
     /// Closes every connection between hosts. Data in flight is lost.
@@ -97,14 +97,20 @@ impl Network {
         self.resets.send_modify(|resets| *resets += 1);
     }
 
-    fn change(&self, which: impl Fn(usize, usize) -> bool, change: impl Fn(&mut Link)) {
-        for (_, link) in self.links.iter().filter(|((from, to), _)| from != to && which(*from, *to)) {
+    fn change(&self, filter: impl Fn(usize, usize) -> bool, change: impl Fn(&mut Link)) {
+        for (_, link) in self.links.iter().filter(|((from, to), _)| from != to && filter(*from, *to)) {
             link.send_modify(&change);
         }
     }
 
-    async fn accept(self, at: TcpListener, agent: SocketAddr, to: usize, hosts: BTreeMap<IpAddr, usize>) {
-        while let Ok((client, caller)) = at.accept().await {
+    async fn accept(
+        self,
+        listener: TcpListener,
+        agent: SocketAddr,
+        to: usize,
+        hosts: BTreeMap<IpAddr, usize>,
+    ) {
+        while let Ok((client, caller)) = listener.accept().await {
             let from = hosts.get(&caller.ip()).copied();
             tokio::spawn(self.clone().connect(client, agent, from, to));
         }

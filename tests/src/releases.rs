@@ -1,4 +1,4 @@
-//! Tests that run once for each earlier release.
+//! Macros that run a test once for each earlier release of Deployinator.
 
 /// Declares the tests `first::NAME` to `last::NAME` for each `async fn NAME(release: Released) -> Result<()>` that
 /// starts the release's programs. `cargo test` ignores them.
@@ -21,7 +21,8 @@ macro_rules! for_each_recording {
     };
 }
 
-/// Takes the attribute for the tests of older releases, then that for the last release.
+/// Generates one test module per release. The first argument is the attribute for the tests of older releases, and
+/// the second is the attribute for the tests of the last release.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! release_modules {

@@ -15,18 +15,18 @@ pub async fn client(address: SocketAddr) -> Result<DeployinatorClient<api::Signi
 
 /// The operator that test requests are attributed to.
 #[must_use]
-pub fn by(reason: &str) -> Option<v1::Operator> {
+pub fn test_operator(reason: &str) -> Option<v1::Operator> {
     Some(v1::Operator { name: "test".into(), reason: reason.into(), caller: None })
 }
 
 /// The exit code that a refusal carries.
 #[must_use]
-pub fn exit_of(refusal: &Status) -> Option<u8> {
+pub fn exit_code_of(refusal: &Status) -> Option<u8> {
     refusal.metadata().get("deployinator-exit")?.to_str().ok()?.parse().ok()
 }
 
 /// The next step that a refusal names.
 #[must_use]
-pub fn next_of(refusal: &Status) -> Option<String> {
+pub fn next_step_of(refusal: &Status) -> Option<String> {
     Some(refusal.metadata().get("deployinator-next")?.to_str().ok()?.to_owned())
 }

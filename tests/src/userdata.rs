@@ -11,7 +11,7 @@ pub fn templates() -> PathBuf {
 }
 
 /// The script that all templates include.
-pub fn common() -> Result<String> {
+pub fn common_script() -> Result<String> {
     fs::read_to_string(templates().join("common.sh")).context("read common.sh")
 }
 
@@ -19,7 +19,7 @@ pub fn common() -> Result<String> {
 pub fn userdata(template: &str, variables: &[(&str, &str)]) -> Result<String> {
     let path = templates().join(template);
     let text = fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
-    let mut text = text.replace("${common}", &common()?);
+    let mut text = text.replace("${common}", &common_script()?);
     for (name, value) in variables {
         let placeholders = [
             (format!(r#"${{replace({name}, "'", "'\\''")}}"#), value.replace('\'', r"'\''")),

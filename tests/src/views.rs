@@ -10,7 +10,7 @@ use tokio::{
     net::TcpStream,
 };
 
-/// The service.
+/// The status of the test service, `web`.
 #[must_use]
 pub fn web(status: &v1::StatusResponse) -> Option<&v1::ServiceStatus> {
     status.services.iter().find(|service| service.service == SERVICE)
@@ -37,17 +37,17 @@ pub fn hold<'a>(status: &'a v1::StatusResponse, name: &str) -> Option<&'a v1::Ho
 
 /// The phase of the active rollout.
 #[must_use]
-pub fn rollout_word(status: &v1::StatusResponse) -> Option<v1::RolloutWord> {
+pub fn rollout_phase(status: &v1::StatusResponse) -> Option<v1::RolloutWord> {
     Some(web(status)?.active.as_ref()?.phase.as_ref()?.word())
 }
 
 /// The release that the service on a host reports over HTTP.
-pub async fn answer(ip: IpAddr) -> Result<String> {
-    answer_at(ip, SERVICE_PORT).await
+pub async fn query_release(ip: IpAddr) -> Result<String> {
+    query_release_at(ip, SERVICE_PORT).await
 }
 
-/// Like [`answer`], for the instance on one port.
-pub async fn answer_at(ip: IpAddr, port: u16) -> Result<String> {
+/// Like [`query_release`], for the instance on one port.
+pub async fn query_release_at(ip: IpAddr, port: u16) -> Result<String> {
     let request = async {
         let mut stream = TcpStream::connect((ip, port)).await?;
         stream.write_all(b"GET / HTTP/1.1\r\nhost: web\r\nconnection: close\r\n\r\n").await?;

@@ -19,7 +19,7 @@ use crate::poll_until;
 
 /// A web server that serves one body. It stops with the test's runtime.
 #[derive(Clone)]
-pub struct Web {
+pub struct WebServer {
     scheme: &'static str,
     authority: String,
     inner: Arc<Mutex<Inner>>,
@@ -30,11 +30,11 @@ struct Inner {
     body: Option<String>,
     fails: bool,
     requests: usize,
-    unchanged: usize,
+    not_modified_count: usize,
     acceptor: Option<TlsAcceptor>,
 }
 
-impl Web {
+impl WebServer {
     /// Starts on a free loopback port. Responds with 404 until a body is set.
     pub async fn start() -> Result<Self> {
         let (web, listener) = Self::listen("http").await?;
@@ -42,7 +42,7 @@ impl Web {
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let server = server.clone();
-                tokio::spawn(async move { server.answer(stream).await });
+                tokio::spawn(async move { server.respond(stream).await });
             }
         });
         Ok(web)
@@ -51,13 +51,13 @@ impl Web {
     /// Like [`Self::start`], over TLS with this certificate.
     pub async fn start_tls(certificate: &Certificate) -> Result<Self> {
         let (web, listener) = Self::listen("https").await?;
-        web.show(certificate);
+        web.set_certificate(certificate);
         let server = web.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let server = server.clone();
                 let acceptor = server.with(|inner| inner.acceptor.clone());
-                tokio::spawn(async move { server.answer(acceptor?.accept(stream).await.ok()?).await });
+                tokio::spawn(async move { server.respond(acceptor?.accept(stream).await.ok()?).await });
             }
         });
         Ok(web)
@@ -76,7 +76,7 @@ impl Web {
     }
 
     /// Replaces the server's certificate.
-    pub fn show(&self, certificate: &Certificate) {
+    pub fn set_certificate(&self, certificate: &Certificate) {
         self.with(|inner| inner.acceptor = Some(certificate.acceptor()));
     }
 
@@ -86,28 +86,28 @@ impl Web {
     }
 
     /// Turns 503 responses on or off.
-    pub fn fail(&self, fails: bool) {
+    pub fn set_failing(&self, fails: bool) {
         self.with(|inner| inner.fails = fails);
     }
 
     /// The number of 304 responses sent.
     #[must_use]
-    pub fn unchanged(&self) -> usize {
-        self.with(|inner| inner.unchanged)
+    pub fn not_modified_count(&self) -> usize {
+        self.with(|inner| inner.not_modified_count)
     }
 
     /// Waits for `times` more requests.
     pub async fn wait_for_requests(&self, times: usize) -> Result<()> {
-        let until = self.with(|inner| inner.requests) + times;
-        let enough = async || self.with(|inner| inner.requests >= until).then_some(());
+        let target = self.with(|inner| inner.requests) + times;
+        let enough = async || self.with(|inner| inner.requests >= target).then_some(());
         poll_until(&format!("{times} more requests arrive"), enough).await
     }
 
-    fn with<T>(&self, then: impl FnOnce(&mut Inner) -> T) -> T {
-        then(&mut self.inner.lock().unwrap_or_else(PoisonError::into_inner))
+    fn with<T>(&self, action: impl FnOnce(&mut Inner) -> T) -> T {
+        action(&mut self.inner.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    async fn answer(&self, stream: impl AsyncRead + AsyncWrite + Unpin) -> Option<()> {
+    async fn respond(&self, stream: impl AsyncRead + AsyncWrite + Unpin) -> Option<()> {
         let mut stream = BufReader::new(stream);
         let mut cached_tag = None;
         loop {
@@ -119,7 +119,7 @@ impl Web {
                 None => (),
             }
         }
-        let answer = self.with(|inner| {
+        let response = self.with(|inner| {
             inner.requests += 1;
             if inner.fails {
                 return "HTTP/1.1 503 Service Unavailable\r\ncontent-length: 0\r\n\r\n".to_owned();
@@ -131,12 +131,12 @@ impl Web {
             body.hash(&mut hasher);
             let tag = format!("\"{:x}\"", hasher.finish());
             if cached_tag.as_ref() == Some(&tag) {
-                inner.unchanged += 1;
+                inner.not_modified_count += 1;
                 return format!("HTTP/1.1 304 Not Modified\r\netag: {tag}\r\n\r\n");
             }
             format!("HTTP/1.1 200 OK\r\netag: {tag}\r\ncontent-length: {}\r\n\r\n{body}", body.len())
         });
-        stream.get_mut().write_all(answer.as_bytes()).await.ok()?;
+        stream.get_mut().write_all(response.as_bytes()).await.ok()?;
         stream.get_mut().shutdown().await.ok()
     }
 }

@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 
 use config::LogFormat;
-use model::output::{neutral, neutral_json, redact};
+use model::output::{redact, sanitize, sanitize_json};
 
 /// Collects one record, and writes it to standard error when it is dropped.
 pub(crate) struct Record {
@@ -20,8 +20,8 @@ impl Record {
         let text = String::from_utf8_lossy(&self.bytes);
         let text = redact(text.trim_end_matches('\n'));
         match self.format {
-            LogFormat::Text => format!("{}\n", neutral(&text)),
-            LogFormat::Json => format!("{}\n", neutral_json(&text)),
+            LogFormat::Text => format!("{}\n", sanitize(&text)),
+            LogFormat::Json => format!("{}\n", sanitize_json(&text)),
         }
     }
 }

@@ -61,12 +61,13 @@ struct Identity {
 #[derive(Debug)]
 pub(crate) struct StateDir {
     path: PathBuf,
-    state: Uuid,
+    uuid: Uuid,
     identity: Mutex<Identity>,
     _lock: Lock,
 }
 
-/// A locked file. Closing would not unlock it while a child that is being started has a copy.
+/// A file lock that is released explicitly on drop. Closing the file is not enough while a newly forked child still has
+/// a copy of the descriptor.
 #[derive(Debug)]
 struct Lock(File);
 
@@ -104,38 +105,39 @@ impl StateDir {
         flock(&lock, FlockOperation::NonBlockingLockExclusive)
             .map_err(|_| StateError::InUse { path: path.to_owned() })?;
         let lock = Lock(lock);
-        let in_file = |source| StateError::File { path: path.to_owned(), source };
+        let file_error = |source| StateError::File { path: path.to_owned(), source };
         let file = path.join("identity.json");
-        let identity = match state_file::read::<Identity>(&file).map_err(in_file)? {
-            Some(known) if FORMAT < known.format => {
-                return Err(StateError::Newer { path: path.to_owned(), found: known.format });
+        let identity = match state_file::read::<Identity>(&file).map_err(file_error)? {
+            Some(stored) if stored.format > FORMAT => {
+                return Err(StateError::Newer { path: path.to_owned(), found: stored.format });
             }
-            Some(known) if known.host != host.as_str() => {
+            Some(stored) if stored.host != host.as_str() => {
                 return Err(StateError::AnotherHost {
                     path: path.to_owned(),
-                    owner: known.host,
+                    owner: stored.host,
                     configured: host.clone(),
                 });
             }
-            Some(known) => known,
+            Some(stored) => stored,
             None => {
-                let (host, state) = (host.as_str().to_owned(), Uuid::new_v4());
+                let host = host.as_str().to_owned();
+                let state = Uuid::new_v4();
                 let fresh = Identity { format: FORMAT, host, state, raft: BTreeSet::new() };
-                state_file::write(&file, &fresh).map_err(in_file)?;
+                state_file::write(&file, &fresh).map_err(file_error)?;
                 fresh
             }
         };
-        // The other folders have the files of users.
+        // Remove the temporary files of interrupted writes. Other folders are skipped, because they hold users' files.
         for (folder, depth) in [("", 0), ("tls", 0), ("nix", 1), ("system", 0), ("services", 4)] {
             atomicfile::remove_leftovers(&path.join(folder), depth);
         }
         let state = identity.state;
-        Ok(Self { path: path.to_owned(), state, identity: Mutex::new(identity), _lock: lock })
+        Ok(Self { path: path.to_owned(), uuid: state, identity: Mutex::new(identity), _lock: lock })
     }
 
     /// A random id, generated with the directory. Two directories with the same host name count as two hosts.
-    pub(crate) fn state(&self) -> Uuid {
-        self.state
+    pub(crate) fn uuid(&self) -> Uuid {
+        self.uuid
     }
 
     /// The Unix socket through which root calls this agent.
@@ -186,7 +188,8 @@ impl StateDir {
         Ok(())
     }
 
-    /// The Raft directory of a cluster. A cluster that this host switched to uses a subdirectory of the first cluster's.
+    /// The Raft directory of a cluster: `raft` for this host's first cluster, or `raft/CLUSTER` if the host has
+    /// `switched` to a recovered one.
     pub(crate) fn raft(&self, cluster: &ClusterId, switched: bool) -> PathBuf {
         raft_in(&self.path, cluster, switched)
     }
@@ -270,11 +273,11 @@ mod tests {
     fn state_dir_keeps_identity_and_is_exclusive() {
         let dir = tempfile::tempdir().unwrap();
         let first = StateDir::open(dir.path(), &host("h1")).unwrap();
-        let state = first.state();
+        let state = first.uuid();
         assert!(matches!(StateDir::open(dir.path(), &host("h1")), Err(StateError::InUse { .. })));
         drop(first);
         assert!(matches!(StateDir::open(dir.path(), &host("h2")), Err(StateError::AnotherHost { .. })));
-        assert_eq!(StateDir::open(dir.path(), &host("h1")).unwrap().state(), state);
+        assert_eq!(StateDir::open(dir.path(), &host("h1")).unwrap().uuid(), state);
     }
 
     #[test]
@@ -285,10 +288,10 @@ mod tests {
         assert!(!state.had_raft(&blue));
         state.record_raft(&blue).unwrap();
         assert!(state.had_raft(&blue));
-        let id = state.state();
+        let id = state.uuid();
         drop(state);
         let again = StateDir::open(dir.path(), &host("h1")).unwrap();
-        assert!(again.had_raft(&blue) && !again.had_raft(&green) && again.state() == id);
+        assert!(again.had_raft(&blue) && !again.had_raft(&green) && again.uuid() == id);
     }
 
     #[test]

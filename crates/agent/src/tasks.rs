@@ -59,7 +59,8 @@ pub(crate) struct Tasks {
     failed: watch::Sender<Option<String>>,
 }
 
-/// Keyed by a number, as a cancelled task may outlive the start of its successor of the same name.
+/// The running tasks. Keyed by id instead of name, because a cancelled task may still exist when another with the same
+/// name starts.
 #[derive(Default)]
 struct Table {
     next_id: u64,
@@ -78,7 +79,8 @@ impl Tasks {
         F: Future<Output = ()> + Send + 'a,
     {
         let task = self.register(name.clone());
-        let (body, failed) = (body(task.clone()), self.failed.clone());
+        let body = body(task.clone());
+        let failed = self.failed.clone();
         Box::pin(async move {
             if let Err(panic) = AssertUnwindSafe(body).catch_unwind().await {
                 failed.send_replace(Some(format!("the task {name:?} panicked: {}", message(&*panic))));
@@ -141,7 +143,8 @@ struct Registration {
 impl Task {
     /// Records the end of a run, with its error if it failed. Returns the error of the run before.
     pub(crate) fn record(&self, error: Option<impl Display>) -> Option<String> {
-        let (now, error) = (Instant::now(), error.map(|error| error.to_string()));
+        let now = Instant::now();
+        let error = error.map(|error| error.to_string());
         let mut table = lock(&self.0.table);
         let status = table.running.get_mut(&self.0.id)?;
         status.last_run = now;

@@ -43,7 +43,7 @@ impl Fixture {
         KeeperClient::new(supervisor::Options {
             dir,
             keeper_command: command.into(),
-            otherwise: None,
+            fallback: None,
             program: Some(program),
             service: "web".parse().unwrap(),
             log_limit_bytes: 1 << 20,
@@ -74,7 +74,7 @@ impl Fixture {
                 ("START_LOG".to_owned(), self.path().join(format!("starts-{release}")).display().to_string()),
             ]),
             working_directory: self.path().to_owned(),
-            manner: ExecOptions::default(),
+            options: ExecOptions::default(),
         }
     }
 
@@ -144,8 +144,8 @@ fn is_running(observation: &Observation) -> bool {
 async fn instances_survive_agent_and_interrupted_work_resumes() {
     let fixture = Fixture::new();
     let observation = fixture.agent(3).start(&fixture.launch(1, "a")).await.unwrap();
-    let first = pids(&observation);
-    assert_eq!(first.len(), 3, "{observation:?}");
+    let initial_pids = pids(&observation);
+    assert_eq!(initial_pids.len(), 3, "{observation:?}");
     let expected: BTreeSet<String> = (0..3).map(|n| format!("{n} at {}", 8080 + n)).collect();
     assert_eq!(fixture.wait_for_starts("a", 3).await, expected);
 
@@ -153,7 +153,7 @@ async fn instances_survive_agent_and_interrupted_work_resumes() {
     fixture.keeper(0).stop(fence(2), GRACE).await.unwrap();
     let agent = fixture.agent(3);
     let observation = agent.observe().await.unwrap();
-    assert!(is_running(&observation) && pids(&observation) == first[1..], "{observation:?}");
+    assert!(is_running(&observation) && pids(&observation) == initial_pids[1..], "{observation:?}");
     agent.start(&fixture.launch(2, "b")).await.expect_err("the old release is still running");
     let observation = agent.stop(fence(2), GRACE).await.unwrap();
     assert_eq!((observation.process, pids(&agent.observe().await.unwrap())), (Process::Stopped, vec![]));
@@ -169,11 +169,11 @@ async fn instances_survive_agent_and_interrupted_work_resumes() {
     }
     let agent = fixture.agent(3);
     let observation = agent.observe().await.unwrap();
-    let two = pids(&observation);
-    assert!(!is_running(&observation) && two.len() == 2, "{observation:?}");
+    let started_pids = pids(&observation);
+    assert!(!is_running(&observation) && started_pids.len() == 2, "{observation:?}");
     let observation = agent.start(&fixture.launch(2, "b")).await.unwrap();
     assert!(
-        is_running(&observation) && two.iter().all(|pid| pids(&observation).contains(pid)),
+        is_running(&observation) && started_pids.iter().all(|pid| pids(&observation).contains(pid)),
         "{observation:?}"
     );
     assert_eq!(fixture.wait_for_starts("b", 3).await, expected, "each was started once, at its own port");
@@ -186,7 +186,7 @@ async fn crashed_instance_is_reported_and_restarted_alone() {
     let observation = agent.start(&fixture.launch(1, "a")).await.unwrap();
     let before = pids(&observation);
     let pid = Pid::from_raw(before[1].cast_signed()).unwrap();
-    let change = observation.change;
+    let change = observation.change_count;
     kill_process(pid, Signal::KILL).unwrap();
     let wait = tokio::time::timeout(TIMEOUT, agent.changed(change));
     let observation = wait.await.expect("the exit should be reported").unwrap();
@@ -200,7 +200,7 @@ async fn crashed_instance_is_reported_and_restarted_alone() {
             Instant::now() < deadline,
             "deadline has elapsed: waited {TIMEOUT:?} until it runs again: {observation:?}"
         );
-        observation = agent.changed(observation.change).await.unwrap();
+        observation = agent.changed(observation.change_count).await.unwrap();
     }
     assert!(matches!(observation.process, Process::Running { restarts: 1, .. }), "{observation:?}");
     assert!(pids(&observation)[0] == before[0] && pids(&observation)[1] != before[1], "{observation:?}");
@@ -209,14 +209,18 @@ async fn crashed_instance_is_reported_and_restarted_alone() {
 #[tokio::test]
 async fn scale_down_stops_old_instances_first() {
     let fixture = Fixture::new();
-    let three = pids(&fixture.agent(3).start(&fixture.launch(1, "a")).await.unwrap());
+    let old_pids = pids(&fixture.agent(3).start(&fixture.launch(1, "a")).await.unwrap());
     let agent = fixture.agent(1);
-    assert_eq!(pids(&agent.observe().await.unwrap()), three, "a new count must not affect running instances");
+    assert_eq!(
+        pids(&agent.observe().await.unwrap()),
+        old_pids,
+        "a new count must not affect running instances"
+    );
     agent.stop(fence(2), GRACE).await.unwrap();
     let observation = agent.start(&fixture.launch(2, "b")).await.unwrap();
     assert!(is_running(&observation) && observation.instances.is_empty(), "{observation:?}");
     let is_gone = |pid: &u32| !Path::new(&format!("/proc/{pid}")).exists();
-    assert!(three.iter().all(is_gone), "the old instances should be gone");
+    assert!(old_pids.iter().all(is_gone), "the old instances should be gone");
     fixture.wait_for_starts("b", 1).await;
     let services = fixture.processes().into_iter().filter(|pid| {
         let arguments = fs::read(format!("/proc/{}/cmdline", pid.as_raw_nonzero())).unwrap_or_default();

@@ -147,13 +147,13 @@ table! {
 impl Call {
     /// Looks up a call by its gRPC method name.
     #[must_use]
-    pub fn named(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|call| call.rules().name == name)
     }
 
     /// Looks up a call by its HTTP path.
-    pub(crate) fn at(path: &str) -> Option<Self> {
-        path.rsplit('/').next().and_then(Self::named)
+    pub(crate) fn from_path(path: &str) -> Option<Self> {
+        path.rsplit('/').next().and_then(Self::from_name)
     }
 
     /// Whether the call is proposed to the Raft log.
@@ -291,12 +291,12 @@ mod tests {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/api.md");
         let text = fs::read_to_string(&path).unwrap();
         let (before, rest) = text.split_once("<!-- calls -->\n").expect("missing start marker");
-        let (shown, after) = rest.split_once("<!-- end -->").expect("missing end marker");
+        let (documented, after) = rest.split_once("<!-- end -->").expect("missing end marker");
         if std::env::var_os("UPDATE_DOCS").is_some() {
             let page = page();
             fs::write(&path, format!("{before}<!-- calls -->\n{page}<!-- end -->{after}")).unwrap();
             return;
         }
-        assert_eq!(shown, page(), "regenerate with UPDATE_DOCS=1");
+        assert_eq!(documented, page(), "regenerate with UPDATE_DOCS=1");
     }
 }

@@ -26,7 +26,8 @@ pub struct Capacity {
     pub condition: Condition,
     /// Hosts in service.
     pub serving: usize,
-    /// Hosts that should be in service: they have a release, failed to start one or wait for a grant, and are neither drained nor excluded.
+    /// Hosts that should be in service: they have a release, failed to start one, or wait to be granted the secrets.
+    /// Drained and excluded hosts do not count.
     pub expected: usize,
     /// Instances that still serve on the expected hosts that are out of service.
     pub remaining_instances: u32,
@@ -35,7 +36,7 @@ pub struct Capacity {
 impl Condition {
     /// The machine-readable name.
     #[must_use]
-    pub fn word(self) -> &'static str {
+    pub fn label(self) -> &'static str {
         match self {
             Self::Ok => "ok",
             Self::Stopped => "stopped",
@@ -52,7 +53,8 @@ impl Condition {
 }
 
 impl Notice {
-    /// The start of a host's notice about its disk. It must not change: leaders of all releases pass notices on as text.
+    /// The prefix of a host's notice about a full disk. It must not change: notices are passed on as plain text, also
+    /// between versions, and are recognised by this prefix.
     pub const FULL_DISK: &str = "has a full disk";
 
     /// Whether this notice makes `status --check` fail.
@@ -66,7 +68,7 @@ impl Capacity {
     /// Whether any instance serves.
     #[must_use]
     pub fn serves(&self) -> bool {
-        0 < self.serving || 0 < self.remaining_instances
+        self.serving > 0 || self.remaining_instances > 0
     }
 
     /// A suffix for the host count, which explains why a service without a host in service is not down.
@@ -82,7 +84,8 @@ impl Capacity {
 
 impl fmt::Display for Capacity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (condition, instances) = (self.condition.word().to_uppercase(), self.instances_suffix());
+        let condition = self.condition.label().to_uppercase();
+        let instances = self.instances_suffix();
         write!(f, "{condition}, {} of {} in service{instances}", self.serving, self.expected)
     }
 }
@@ -94,7 +97,7 @@ impl ServiceStatus {
         if self.is_system() {
             return self.system_capacity();
         }
-        // While another host serves, one that is still fetching its first release raises no alarm.
+        // A host that is still fetching its first release counts as expected only if no other host serves.
         let none_serves = self.completed.is_some() && !self.hosts.iter().any(HostStatus::serves);
         let should_serve = |host: &&HostStatus| {
             let has_release = host.current.is_some()
@@ -125,7 +128,7 @@ impl ServiceStatus {
         remedies.any(|it| it.call == Call::GrantSecrets.rules().name && it.host.as_ref() == Some(&host.host))
     }
 
-    /// The excluded hosts that serve a quarantined release. No rollout takes them off it.
+    /// The excluded hosts that serve a quarantined release. Rollouts skip excluded hosts, so they stay on that release.
     pub fn excluded_on_quarantined(&self) -> impl Iterator<Item = &HostStatus> {
         let excluded = self.hosts.iter().filter(|host| host.excluded.is_some() && host.serves());
         excluded.filter(|host| {
@@ -137,7 +140,7 @@ impl ServiceStatus {
 
     /// For `@system`, a host is healthy even without a release, and may be silent while it reboots.
     fn system_capacity(&self) -> Capacity {
-        let is_halted = self.active.as_ref().is_some_and(|it| it.phase_word() == RolloutWord::Halted);
+        let is_halted = self.active.as_ref().is_some_and(|it| it.phase_kind() == RolloutWord::Halted);
         let is_healthy = |host: &&HostStatus| match host.phase() {
             _ if host.system.as_ref().is_some_and(|system| system.damaged) => false,
             Some(HostPhase::Stuck) => false,
@@ -145,19 +148,21 @@ impl ServiceStatus {
             Some(_) => host.silent_ms.is_none() || (!is_halted && self.awaits_return_of(host)),
         };
         let hosts = || self.hosts.iter().filter(|host| host.excluded.is_none());
-        let (serving, expected) = (hosts().filter(is_healthy).count(), hosts().count());
+        let serving = hosts().filter(is_healthy).count();
+        let expected = hosts().count();
         let condition = if serving == expected { Condition::Ok } else { Condition::Degraded };
         Capacity { condition, serving, expected, remaining_instances: 0 }
     }
 
-    /// Whether the host's silence is within the limits of its system change.
+    /// Whether the host is expected to be unreachable, because its system change is still within its deadlines.
     fn awaits_return_of(&self, host: &HostStatus) -> bool {
         self.holds.iter().any(|hold| hold.name == "system_change" && hold.host.as_ref() == Some(&host.host))
     }
 }
 
 impl HostStatus {
-    /// Whether the service is healthy here, but its balancer does not use it. The service's output cannot explain that.
+    /// Whether the service is healthy on this host, but its balancer sends it no requests. The service's logs will not
+    /// show the cause.
     #[must_use]
     pub fn awaits_balancer(&self) -> bool {
         let Some(health) = &self.health else { return false };
@@ -165,7 +170,7 @@ impl HostStatus {
             && !health.crash_loop
             && health.ready != Some(false)
             && health.probe.as_ref().is_none_or(|probe| probe.passed);
-        // Agents of all releases report the balancer's state only as text.
+        // `standing` is the target's health in the balancer, which agents of all versions report only as text.
         is_healthy && (health.standing() == "initial" || health.standing().starts_with("it gets no requests"))
     }
 
@@ -187,7 +192,7 @@ mod tests {
     use super::*;
     use crate::v1;
 
-    fn host(word: &str) -> HostStatus {
+    fn host(state: &str) -> HostStatus {
         let change = |phase: HostPhase| Some(v1::Change { phase: phase.into(), ..Default::default() });
         let out = HostStatus {
             current: Some(v1::Release::default()),
@@ -195,7 +200,7 @@ mod tests {
             ..Default::default()
         };
         let serving = HostStatus { availability: Availability::In.into(), ..out.clone() };
-        match word {
+        match state {
             "in" => serving,
             "looping" => {
                 HostStatus { health: Some(v1::Health { crash_loop: true, ..Default::default() }), ..serving }

@@ -3,7 +3,7 @@
 use crate::v1;
 
 impl v1::Database {
-    /// The name of the last backup, with a warning if it is not the one to restore.
+    /// The name of the last backup, followed by its caveat if another backup would be safer to restore.
     #[must_use]
     pub fn last_backup_label(&self) -> Option<String> {
         let caveat = self.backups.last().and_then(|backup| backup.caveat()).map(|text| format!(" ({text})"));
@@ -45,7 +45,8 @@ impl v1::ServiceStatus {
             .is_some_and(|(release, database)| database.ahead.contains(&release.id))
     }
 
-    /// Whether the service is stopped, and no restore stands in the way of `start`.
+    /// Whether the service is stopped and ready for `start`: no rollout is active, and no database restore has undone a
+    /// migration that it needs.
     #[must_use]
     pub fn awaits_start(&self) -> bool {
         self.stopped.is_some() && self.active.is_none() && !self.is_ahead_of_database()
@@ -93,7 +94,7 @@ impl v1::MigrationLock {
 impl v1::Migration {
     /// The migration's state, without its details.
     #[must_use]
-    pub fn word(&self) -> v1::MigrationWord {
+    pub fn state_kind(&self) -> v1::MigrationWord {
         self.state.as_ref().map(v1::MigrationState::word).unwrap_or_default()
     }
 }

@@ -31,25 +31,25 @@ fn display_name(name: &str, enum_name: &str) -> String {
 
 /// The display name of a raw enum value.
 #[must_use]
-pub fn word<L: TryFrom<i32> + fmt::Display>(number: i32) -> String {
+pub fn enum_label<L: TryFrom<i32> + fmt::Display>(number: i32) -> String {
     L::try_from(number)
-        .map_or_else(|_| format!("{number} (unknown to this version)"), |word| word.to_string())
+        .map_or_else(|_| format!("{number} (unknown to this version)"), |value| value.to_string())
 }
 
-/// Like [`word`], but an unknown value is only its number.
+/// Like [`enum_label`], but an unknown value is only its number.
 #[must_use]
 pub fn code<L: TryFrom<i32> + fmt::Display>(number: i32) -> String {
-    L::try_from(number).map_or_else(|_| number.to_string(), |word| word.to_string())
+    L::try_from(number).map_or_else(|_| number.to_string(), |value| value.to_string())
 }
 
 /// Serializes an enum value in snake case, such as "not_needed", or as null if it is unspecified.
-pub(crate) fn serialize<L, W, S>(word: &W, serializer: S) -> Result<S::Ok, S::Error>
+pub(crate) fn serialize<L, W, S>(value: &W, serializer: S) -> Result<S::Ok, S::Error>
 where
     L: TryFrom<i32> + fmt::Display,
     W: Copy + Into<Option<i32>>,
     S: Serializer,
 {
-    let Some(number) = (*word).into().filter(|number| *number != 0) else {
+    let Some(number) = (*value).into().filter(|number| *number != 0) else {
         return serializer.serialize_none();
     };
     serializer.serialize_str(&code::<L>(number).replace(' ', "_"))
@@ -76,7 +76,7 @@ mod tests {
         assert_eq!(v1::HostPhase::Parked.to_string(), "parked");
         assert_eq!(v1::Outcome::FailedInMigration.to_string(), "failed in migration");
         assert_eq!(v1::MigrationAheadWord::NotReached.to_string(), "not reached");
-        assert_eq!(word::<v1::Cause>(1), "release");
-        assert_eq!(word::<v1::Cause>(99), "99 (unknown to this version)");
+        assert_eq!(enum_label::<v1::Cause>(1), "release");
+        assert_eq!(enum_label::<v1::Cause>(99), "99 (unknown to this version)");
     }
 }

@@ -23,7 +23,8 @@ pub fn short(release: &str) -> String {
     release.chars().take(12).collect()
 }
 
-/// A NixOS system's name without the NixOS version, or an index's without its extension.
+/// Shortens the store name of a system release: drops the NixOS version from `nixos-system-*`, or the extension from
+/// `deployinator-index.json`. `None` for other names.
 fn system_name(name: &str) -> Option<&str> {
     if !name.starts_with("nixos-system-") {
         return name.strip_suffix(".json").filter(|stem| *stem == "deployinator-index");
@@ -68,18 +69,18 @@ fn abbreviation(word: &str) -> Option<String> {
 #[must_use]
 pub fn shortened(text: &str) -> String {
     let ends_word = |c: char| c.is_whitespace() || "`,:;()\x1b".contains(c);
-    let id_of = |word: &str| word.trim_end_matches(ends_word).trim_end_matches('.').len();
+    let id_len = |word: &str| word.trim_end_matches(ends_word).trim_end_matches('.').len();
     let mut ids: BTreeMap<String, BTreeSet<&str>> = BTreeMap::new();
-    for id in text.split_inclusive(ends_word).map(|word| &word[..id_of(word)]) {
+    for id in text.split_inclusive(ends_word).map(|word| &word[..id_len(word)]) {
         if let Some(short) = abbreviation(id) {
             ids.entry(short).or_default().insert(id);
         }
     }
     let mut out = String::with_capacity(text.len());
     for line in text.split_inclusive('\n') {
-        let (ours, output) = line.split_at(line.find(GUTTER).unwrap_or(line.len()));
-        for word in ours.split_inclusive(ends_word) {
-            let (id, end) = word.split_at(id_of(word));
+        let (message, output) = line.split_at(line.find(GUTTER).unwrap_or(line.len()));
+        for word in message.split_inclusive(ends_word) {
+            let (id, end) = word.split_at(id_len(word));
             let short = abbreviation(id).filter(|short| ids.get(short).is_some_and(|ids| ids.len() == 1));
             out.push_str(short.as_deref().unwrap_or(id));
             out.push_str(end);
@@ -102,7 +103,7 @@ pub fn seconds(ms: u64) -> String {
 
 /// Joins the first `shown` names, followed by "and N more" if there are others.
 #[must_use]
-pub fn some_of(names: &[impl AsRef<str>], shown: usize) -> String {
+pub fn join_truncated(names: &[impl AsRef<str>], shown: usize) -> String {
     let named: Vec<&str> = names.iter().take(shown).map(AsRef::as_ref).collect();
     let more = names.len().saturating_sub(shown);
     let more = if more == 0 { String::new() } else { format!(" and {more} more") };

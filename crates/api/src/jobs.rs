@@ -18,12 +18,12 @@ impl ServiceStatus {
         self.jobs.iter().filter_map(|job| Some((job.job.as_str(), job.lock.as_ref()?)))
     }
 
-    /// What frees the lock of a job.
+    /// Describes when a job's lock is released, and how to release it sooner.
     #[must_use]
     pub fn job_ends_when(&self, job: &str, lock: &JobLock) -> String {
         let breaks_lock = |it: &crate::v1::Remedy| it.job() == job && it.service() == self.service;
         match self.holds.iter().find(|hold| hold.remedies.iter().any(breaks_lock)) {
-            Some(silent) => silent.ends_when.clone(),
+            Some(hold) => hold.ends_when.clone(),
             None => format!(
                 "the job ends or times out; if it is safe to interrupt, stop it: `deployinator runs stop {} --service {}`",
                 lock.run, self.service
@@ -63,7 +63,7 @@ impl JobLock {
 }
 
 impl JobResult {
-    /// Whether the run went wrong by itself.
+    /// Whether the run failed. A run that an operator stopped does not count.
     #[must_use]
     pub fn is_failure(&self) -> bool {
         !matches!(self.outcome(), JobOutcome::Succeeded | JobOutcome::Stopped)
@@ -82,7 +82,8 @@ impl JobResult {
         }
     }
 
-    /// How to read the output of a run that started, but did not succeed. The output leaves with its host.
+    /// How to read the output of a run that started, but did not succeed. `None` if its host has left, because
+    /// only that host stores the output.
     #[must_use]
     pub fn output_hint(&self, service: &ServiceStatus) -> Option<String> {
         let is_useful = !matches!(self.outcome(), JobOutcome::Succeeded | JobOutcome::NotStarted);
@@ -102,7 +103,7 @@ impl fmt::Display for JobResult {
 impl Release {
     fn jobs(&self, service: &str) -> Vec<JobDefinition> {
         let jobs = self.definition.iter().flat_map(|it| &it.jobs).filter(|job| job.service == service);
-        // A table that has only moved within the file has not changed.
+        // Clear the line number, so that a job that only moved within deployinator.toml does not count as changed.
         jobs.map(|job| JobDefinition { line: 0, ..job.clone() }).collect()
     }
 

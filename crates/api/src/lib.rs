@@ -38,11 +38,12 @@ pub use client::{
 };
 pub use condition::{Capacity, Condition};
 pub use convert::{
-    Invalid, Push, advised, check_secret_values, failed, millis, outcome_to_wire, parse_operator,
-    provenance_to_wire, reasons, rollback_and_quarantine, secret_notices, service, service_secrets,
+    Invalid, Push, check_secret_values, failure_to_wire, millis, outcome_to_wire, parse_operator,
+    provenance_to_wire, reasons, render_advice, rollback_and_quarantine, secret_notices, service,
+    service_secrets,
 };
 pub use cursor::InvalidCursor;
-pub use enum_names::{code, word};
+pub use enum_names::{code, enum_label};
 pub use exit::Exit;
 pub use failure::{Failure, RENEW_HOST_HINT, REPLACE_CA_HINT};
 pub use logs::{LogKey, LogPositions};
@@ -71,7 +72,7 @@ pub const MESSAGE_LIMIT_BYTES: usize = 8 * 1024 * 1024;
 /// each unread frame 256 bytes minus its length, and disconnects when the sum exceeds half of this window. So
 /// this must be 512 times a stream's window.
 pub const CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
-/// An HTTP/2 ping timeout that never expires in practice. It cannot be turned off while pings are on.
+/// An HTTP/2 ping timeout that never expires in practice. The timeout cannot be disabled while pings are enabled.
 pub const NO_PING_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(365 * 24 * 3600);
 
 /// The maximum size of a Raft message in either direction.

@@ -18,10 +18,10 @@ use tonic::{
 use crate::{Call, Invalid, warrant::first_message};
 
 const MAX_REQUEST_BYTES: usize = 256 << 10;
-/// The size limit for log requests, which list a position per program and host, for uploads, which carry a closure
-/// or a chunk, and for secrets.
+/// The size limit for calls that need more: log requests (a position per program and host), uploads (the paths of a Nix
+/// closure, or a chunk of data), and secrets.
 const MAX_LARGE_REQUEST_BYTES: usize = 4 << 20;
-/// Exceeds the number of hosts and positions that a log request may have.
+/// The maximum number of top-level fields, counting each list entry. It is enough for the largest valid log request.
 const MAX_FIELDS: usize = 40_000;
 
 /// The size of the pieces in which hosts pass on a packed release. Each host on the way adds the transfer time of one
@@ -69,10 +69,10 @@ where
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let Self { mut service, on_refusal } = std::mem::replace(self, self.clone());
-        // A recovery is a stream, which is read only after the caller's role was checked.
-        // A run is a stream too. Its messages have no lists, so they do not grow when decoded.
-        let call =
-            Call::at(request.uri().path()).filter(|call| !matches!(call, Call::ClusterRecover | Call::Run));
+        // The two streaming calls are exempt. `ClusterRecover` is read only after the caller's role was checked. The
+        // messages of `Run` have no lists, so they do not grow when decoded.
+        let call = Call::from_path(request.uri().path())
+            .filter(|call| !matches!(call, Call::ClusterRecover | Call::Run));
         Box::pin(async move {
             let Some(call) = call else { return service.call(request).await };
             let (head, body) = request.into_parts();
@@ -97,7 +97,7 @@ async fn checked(call: Call, body: Body) -> Result<Body, Status> {
         Status::from_error(error)
     })?;
     let body = body.to_bytes();
-    if MAX_FIELDS < fields(first_message(&body).unwrap_or_default()).take(MAX_FIELDS + 1).count() {
+    if fields(first_message(&body).unwrap_or_default()).take(MAX_FIELDS + 1).count() > MAX_FIELDS {
         return Err(
             Invalid::new("request", format!("must have at most {MAX_FIELDS} entries in its lists")).into()
         );

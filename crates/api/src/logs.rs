@@ -12,7 +12,7 @@ use crate::{
 /// The maximum number of hosts in a request.
 const HOSTS_LIMIT: usize = 1024;
 /// The maximum number of positions in a request: a few for each host of a large fleet.
-const PLACES_LIMIT: usize = 32_768;
+const POSITIONS_LIMIT: usize = 32_768;
 
 /// Identifies the log of one program of one instance on one host.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -26,7 +26,7 @@ pub struct LogKey {
 
 impl LogKey {
     /// The number of the first instance on a service's second port. Older clients show these as additional instances.
-    pub const BESIDE: u32 = 100;
+    pub const SECOND_PORT_INSTANCE: u32 = 100;
 }
 
 impl LogPlace {
@@ -58,8 +58,8 @@ pub struct LogPositions(BTreeMap<LogKey, (u64, u64)>);
 
 impl LogPositions {
     /// Sets the position in one log.
-    pub fn seek(&mut self, place: &LogPlace) {
-        self.0.insert(place.log_key(), (place.attempt, place.offset));
+    pub fn seek(&mut self, position: &LogPlace) {
+        self.0.insert(position.log_key(), (position.attempt, position.offset));
     }
 
     /// The attempt and offset in a log, if known.
@@ -95,7 +95,7 @@ impl v1::LogsRequest {
     /// Fails if a field is invalid.
     pub fn check(&self) -> Result<ServiceName, Invalid> {
         check_count("hosts", self.hosts.len(), HOSTS_LIMIT)?;
-        check_count("after", self.after.len(), PLACES_LIMIT)?;
+        check_count("after", self.after.len(), POSITIONS_LIMIT)?;
         if self.since_ms.zip(self.until_ms).is_some_and(|(since, until)| until < since) {
             return Err(Invalid::new("since_ms", "must not be later than until_ms"));
         }
@@ -106,9 +106,9 @@ impl v1::LogsRequest {
         if known(self.stream).is_none() {
             return Err(Invalid::new("stream", format!("{} is not known to this version", self.stream)));
         }
-        for place in &self.after {
-            parse_id::<HostId>("after.host", &place.host)?;
-            if known(place.stream).is_none_or(|stream| stream == LogStream::Unspecified) {
+        for position in &self.after {
+            parse_id::<HostId>("after.host", &position.host)?;
+            if known(position.stream).is_none_or(|stream| stream == LogStream::Unspecified) {
                 return Err(Invalid::new("after.stream", "must be serve or migrate"));
             }
         }
@@ -127,16 +127,17 @@ mod tests {
 
     #[test]
     fn log_request_validates_hosts_and_positions() {
-        let place = || LogPlace { host: "h1".into(), stream: LogStream::Serve.into(), ..Default::default() };
+        let position =
+            || LogPlace { host: "h1".into(), stream: LogStream::Serve.into(), ..Default::default() };
         let query = |hosts: usize, after: Vec<LogPlace>| {
             let hosts = (0..hosts).map(|n| format!("h{n}")).collect();
             v1::LogsRequest { service: "web".into(), hosts, after, ..Default::default() }
         };
-        assert_eq!(query(1024, vec![place(); 32_768]).check().unwrap().as_str(), "web");
+        assert_eq!(query(1024, vec![position(); 32_768]).check().unwrap().as_str(), "web");
         for (wire, expected) in [
             (query(1025, vec![]), "hosts: must have at most 1024 entries, but has 1025"),
-            (query(0, vec![place(); 32_769]), "after: must have at most 32768 entries, but has 32769"),
-            (query(0, vec![LogPlace { stream: 0, ..place() }]), "after.stream: must be serve or migrate"),
+            (query(0, vec![position(); 32_769]), "after: must have at most 32768 entries, but has 32769"),
+            (query(0, vec![LogPlace { stream: 0, ..position() }]), "after.stream: must be serve or migrate"),
             (v1::LogsRequest { stream: 9, ..query(0, vec![]) }, "stream: 9 is not known to this version"),
             (
                 v1::LogsRequest { since_ms: Some(2), until_ms: Some(1), ..query(0, vec![]) },

@@ -2,7 +2,7 @@
 
 use model::{
     HostId, RolloutId,
-    fleet::{Act, Ban, Evidence, Lock, Operator, RemovalRequest, Request},
+    fleet::{Ban, Evidence, Lock, Mutation, Operator, RemovalRequest, Request},
     signature::Signature,
 };
 use tonic::{Response, Status};
@@ -66,7 +66,7 @@ impl Operation {
 
     /// Returns the service, if any, and a description for error messages.
     pub(crate) fn describe(&self) -> (Option<&str>, String) {
-        let (service, what) = match self {
+        let (service, description) = match self {
             Self::Pause(it) => (&it.service, format!("pause the rollout of {}", it.service)),
             Self::Resume(it) => (&it.service, format!("resume the rollout of {}", it.service)),
             Self::Abort(it) => (&it.service, format!("abort the rollout of {}", it.service)),
@@ -118,64 +118,80 @@ impl Operation {
                 return (None, if it.undo { "allow plaintext" } else { "require TLS" }.into());
             }
         };
-        (Some(service), what)
+        (Some(service), description)
     }
 }
 
 /// Validates the request and converts it. The authenticated caller is never taken from the request.
-impl TryFrom<Operation> for Act {
+impl TryFrom<Operation> for Mutation {
     type Error = Invalid;
 
     fn try_from(operation: Operation) -> Result<Self, Invalid> {
         match operation {
-            Operation::Pause(it) => ask(&it.service, it.by, Request::Pause),
-            Operation::Resume(it) => ask(&it.service, it.by, Request::Resume),
+            Operation::Pause(it) => service_mutation(&it.service, it.by, Request::Pause),
+            Operation::Resume(it) => service_mutation(&it.service, it.by, Request::Resume),
             Operation::Abort(it) => {
                 let by = Operator { basis: it.basis.map(Into::into), ..parse_operator(it.by)? };
-                ask_as(&it.service, by, Request::Abort { leave: it.leave })
+                service_mutation_by(&it.service, by, Request::Abort { leave: it.leave })
             }
             Operation::Approve(it) => {
                 let gate = it.gate.map(gate_name).transpose()?;
-                ask(&it.service, it.by, Request::Approve { rollout: RolloutId(it.rollout), gate })
+                service_mutation(
+                    &it.service,
+                    it.by,
+                    Request::Approve { rollout: RolloutId(it.rollout), gate },
+                )
             }
             Operation::OpenGate(it) => {
                 let gate = gate_name(it.gate)?;
-                ask(&it.service, it.by, Request::OpenGate { rollout: RolloutId(it.rollout), gate })
+                service_mutation(
+                    &it.service,
+                    it.by,
+                    Request::OpenGate { rollout: RolloutId(it.rollout), gate },
+                )
             }
             Operation::Freeze(it) => Ok(Self::Freeze { by: parse_operator(it.by)? }),
             Operation::Thaw(it) => Ok(Self::Thaw { by: parse_operator(it.by)? }),
-            Operation::Contract(it) => ask(&it.service, it.by, Request::Contract),
+            Operation::Contract(it) => service_mutation(&it.service, it.by, Request::Contract),
             Operation::SetSchema(it) => set_schema(it),
-            Operation::RaiseLevel(it) => ask(SYSTEM, it.by, Request::AllowLevel),
-            Operation::Stop(it) => ask(&it.service, it.by, Request::Stop),
-            Operation::Start(it) => ask(&it.service, it.by, Request::Start),
+            Operation::RaiseLevel(it) => service_mutation(SYSTEM, it.by, Request::AllowLevel),
+            Operation::Stop(it) => service_mutation(&it.service, it.by, Request::Stop),
+            Operation::Start(it) => service_mutation(&it.service, it.by, Request::Start),
             Operation::DrainServices(it) => drain_services(it),
             Operation::RemoveService(it) => remove_service(it),
             Operation::Sign(it) => sign(it),
             Operation::GrantSecrets(it) => it.try_into(),
             Operation::SetPolicy(it) => {
                 let by = parse_policy_operator(it.by, it.policy.as_ref())?;
-                ask_as(&it.service, by, Request::SetPolicy { policy: parse_required("policy", it.policy)? })
+                service_mutation_by(
+                    &it.service,
+                    by,
+                    Request::SetPolicy { policy: parse_required("policy", it.policy)? },
+                )
             }
             Operation::ResolveMigration(it) => {
                 let verdict = model::fleet::Verdict::from_wire("verdict", it.verdict)?;
                 let release = parse_id("release", &it.release)?;
-                ask(&it.service, it.by, Request::ResolveMigration { release, verdict })
+                service_mutation(&it.service, it.by, Request::ResolveMigration { release, verdict })
             }
             Operation::RetryMigration(it) => retry_migration(it),
-            Operation::AddQuarantine(it) => {
-                ask(&it.service, it.by, Request::Quarantine { release: parse_id("release", &it.release)? })
-            }
+            Operation::AddQuarantine(it) => service_mutation(
+                &it.service,
+                it.by,
+                Request::Quarantine { release: parse_id("release", &it.release)? },
+            ),
             Operation::ReleaseQuarantine(it) => {
                 let release = parse_id("release", &it.release)?;
-                ask(&it.service, it.by, Request::ReleaseQuarantine { release })
+                service_mutation(&it.service, it.by, Request::ReleaseQuarantine { release })
             }
-            Operation::BreakLock(it) => ask(&it.service, it.by, break_lock(it.lock, it.expected_fence)?),
+            Operation::BreakLock(it) => {
+                service_mutation(&it.service, it.by, break_lock(it.lock, it.expected_fence)?)
+            }
             Operation::RunJob(it) => run_job(it),
-            Operation::ExcludeHost(it) => ask_of_host(it, |host| Request::Exclude { host }),
-            Operation::IncludeHost(it) => ask_of_host(it, |host| Request::Include { host }),
-            Operation::DrainHost(it) => ask_of_host(it, |host| Request::Drain { host }),
-            Operation::AdmitHost(it) => ask_of_host(it, |host| Request::Admit { host }),
+            Operation::ExcludeHost(it) => host_mutation(it, |host| Request::Exclude { host }),
+            Operation::IncludeHost(it) => host_mutation(it, |host| Request::Include { host }),
+            Operation::DrainHost(it) => host_mutation(it, |host| Request::Drain { host }),
+            Operation::AdmitHost(it) => host_mutation(it, |host| Request::Admit { host }),
             Operation::RemoveHost(it) => {
                 let host = parse_id("host", &it.host)?;
                 Ok(Self::Depart { host, evidence: Evidence::Removed(parse_operator(it.by)?) })
@@ -193,57 +209,73 @@ impl TryFrom<Operation> for Act {
     }
 }
 
-fn ask(service: &str, by: Option<v1::Operator>, request: Request) -> Result<Act, Invalid> {
-    ask_as(service, parse_operator(by)?, request)
+fn service_mutation(service: &str, by: Option<v1::Operator>, request: Request) -> Result<Mutation, Invalid> {
+    service_mutation_by(service, parse_operator(by)?, request)
 }
 
-fn ask_as(service: &str, by: Operator, request: Request) -> Result<Act, Invalid> {
-    Ok(Act::Ask { service: parse_id("service", service)?, by, request })
+fn service_mutation_by(service: &str, by: Operator, request: Request) -> Result<Mutation, Invalid> {
+    Ok(Mutation::Request { service: parse_id("service", service)?, by, request })
 }
 
-fn ask_of_host(wire: v1::HostRequest, request: fn(HostId) -> Request) -> Result<Act, Invalid> {
-    ask(&wire.service, wire.by, request(parse_id("host", &wire.host)?))
+fn host_mutation(wire: v1::HostRequest, request: fn(HostId) -> Request) -> Result<Mutation, Invalid> {
+    service_mutation(&wire.service, wire.by, request(parse_id("host", &wire.host)?))
 }
 
-fn remove_service(wire: v1::RemoveServiceRequest) -> Result<Act, Invalid> {
+fn remove_service(wire: v1::RemoveServiceRequest) -> Result<Mutation, Invalid> {
     let hosts = wire.hosts.iter().map(|host| parse_id("hosts", host)).collect::<Result<_, _>>()?;
-    ask(&wire.service, wire.by, Request::Remove(RemovalRequest { hosts, deletes_data: wire.delete_data }))
+    service_mutation(
+        &wire.service,
+        wire.by,
+        Request::Remove(RemovalRequest { hosts, deletes_data: wire.delete_data }),
+    )
 }
 
-fn run_job(wire: v1::RunJobRequest) -> Result<Act, Invalid> {
+fn run_job(wire: v1::RunJobRequest) -> Result<Mutation, Invalid> {
     let host = wire.host.map(|host| parse_id("host", &host)).transpose()?;
-    ask(&wire.service, wire.by, Request::RunJob { job: parse_id("job", &wire.job)?, host })
+    service_mutation(&wire.service, wire.by, Request::RunJob { job: parse_id("job", &wire.job)?, host })
 }
 
-fn retry_migration(wire: v1::RetryMigrationRequest) -> Result<Act, Invalid> {
-    ask(&wire.service, wire.by, Request::RetryMigration { release: parse_id("release", &wire.release)? })
+fn retry_migration(wire: v1::RetryMigrationRequest) -> Result<Mutation, Invalid> {
+    service_mutation(
+        &wire.service,
+        wire.by,
+        Request::RetryMigration { release: parse_id("release", &wire.release)? },
+    )
 }
 
-fn set_schema(wire: v1::SetSchemaRequest) -> Result<Act, Invalid> {
+fn set_schema(wire: v1::SetSchemaRequest) -> Result<Mutation, Invalid> {
     if let Some(backup) = wire.backup {
-        return ask(&wire.service, wire.by, Request::RecordRestore { backup: model::Revision(backup) });
+        return service_mutation(
+            &wire.service,
+            wire.by,
+            Request::RecordRestore { backup: model::Revision(backup) },
+        );
     }
     let undo = wire.undo.iter().map(|id| parse_id("undo", id)).collect::<Result<_, _>>()?;
     let generation = required("generation", wire.generation)?;
-    ask(
+    service_mutation(
         &wire.service,
         wire.by,
         Request::SetSchema { generation, keep_migrations: wire.keep_migrations, undo },
     )
 }
 
-fn sign(wire: v1::SignRequest) -> Result<Act, Invalid> {
+fn sign(wire: v1::SignRequest) -> Result<Mutation, Invalid> {
     let signature = Signature { content: wire.content, armored: wire.signature.into() };
     signature.check_form().map_err(|problem| Invalid::new("signature", problem))?;
-    ask(&wire.service, wire.by, Request::Sign { release: parse_id("release", &wire.release)?, signature })
+    service_mutation(
+        &wire.service,
+        wire.by,
+        Request::Sign { release: parse_id("release", &wire.release)?, signature },
+    )
 }
 
-fn drain_services(wire: v1::DrainServicesRequest) -> Result<Act, Invalid> {
+fn drain_services(wire: v1::DrainServicesRequest) -> Result<Mutation, Invalid> {
     if wire.services.iter().any(|name| name == SYSTEM) {
         return Err(Invalid::new("services", "@system cannot be drained: name only services"));
     }
     let services = wire.services.iter().map(|name| parse_id("services", name)).collect::<Result<_, _>>()?;
-    Ok(Act::DrainHost { host: parse_id("host", &wire.host)?, services, by: parse_operator(wire.by)? })
+    Ok(Mutation::DrainHost { host: parse_id("host", &wire.host)?, services, by: parse_operator(wire.by)? })
 }
 
 fn parse_ban(subject: Option<Subject>) -> Result<Ban, Invalid> {
@@ -292,8 +324,8 @@ mod tests {
 
     /// Converts an operation on `web`. The error is the name of the invalid field.
     fn convert(operation: Operation) -> Result<Request, String> {
-        match Act::try_from(operation) {
-            Ok(Act::Ask { service, request, .. }) => {
+        match Mutation::try_from(operation) {
+            Ok(Mutation::Request { service, request, .. }) => {
                 assert_eq!(service.as_str(), "web");
                 Ok(request)
             }
@@ -346,9 +378,12 @@ mod tests {
         };
         let request =
             Request::ResolveMigration { release: release.parse().unwrap(), verdict: Verdict::Retry };
-        let expected =
-            Act::Ask { service: "web".parse().unwrap(), by: Operator::new("ada", "as told"), request };
-        assert_eq!(Act::try_from(resolve(v1::Verdict::Retry)), Ok(expected));
+        let expected = Mutation::Request {
+            service: "web".parse().unwrap(),
+            by: Operator::new("ada", "as told"),
+            request,
+        };
+        assert_eq!(Mutation::try_from(resolve(v1::Verdict::Retry)), Ok(expected));
         assert_eq!(convert(resolve(v1::Verdict::Unspecified)), Err("verdict".into()));
         let invalid = v1::PauseRequest { service: "a b".into(), by: None };
         assert_eq!(convert(Operation::Pause(invalid)), Err("service".into()));

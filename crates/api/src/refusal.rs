@@ -8,7 +8,7 @@ use model::{ServiceName, fleet::Refusal, output::redact};
 use serde_json::Value;
 use tonic::{Code, Status, metadata::MetadataValue};
 
-pub use self::hints::second_application;
+pub use self::hints::second_application_hint;
 use crate::{convert::Invalid, exit::Exit, responses::Stale};
 
 /// Metadata key of the command line's exit code.
@@ -30,7 +30,7 @@ const TEXT_LIMIT_BYTES: usize = 4096;
 const FIELDS_LIMIT_BYTES: usize = 1024;
 
 fn truncated(mut text: String) -> String {
-    if TEXT_LIMIT_BYTES < text.len() {
+    if text.len() > TEXT_LIMIT_BYTES {
         text.truncate(text.floor_char_boundary(TEXT_LIMIT_BYTES));
         text.push('…');
     }
@@ -53,7 +53,7 @@ pub fn status(code: Code, exit: Exit, text: impl Into<String>, next: Option<&str
 
 /// The suggested next step when no majority of the voters is reachable.
 #[must_use]
-pub fn without_majority(missing: &[String]) -> String {
+pub fn no_quorum_hint(missing: &[String]) -> String {
     if missing.is_empty() {
         return "retry in a few seconds: the voters may be electing a leader".into();
     }
@@ -69,12 +69,12 @@ pub fn without_majority(missing: &[String]) -> String {
 #[must_use]
 pub fn no_quorum(stale: &Stale) -> Status {
     let text = format!("no quorum: {}", stale.reason);
-    status(Code::Unavailable, Exit::Unavailable, text, Some(&without_majority(&stale.missing)))
+    status(Code::Unavailable, Exit::Unavailable, text, Some(&no_quorum_hint(&stale.missing)))
 }
 
 /// The agent has not replicated the requested rollout yet: `OUT_OF_RANGE`, exit code 69.
 #[must_use]
-pub fn behind(text: impl Into<String>) -> Status {
+pub fn lagging(text: impl Into<String>) -> Status {
     status(Code::OutOfRange, Exit::Unavailable, text, Some("retry, or use another agent"))
 }
 
@@ -151,11 +151,11 @@ fn to_status(refusal: &Refusal, service: Option<&ServiceName>) -> Status {
     };
     with_code(
         refusal,
-        status(code, Exit::Rejected, refusal.to_string(), hints::next(refusal, service).as_deref()),
+        status(code, Exit::Rejected, refusal.to_string(), hints::next_step(refusal, service).as_deref()),
     )
 }
 
-/// Adds the name and the fields of the refusal's variant, as the fleet stores them.
+/// Adds the refusal's serialized variant name (`CODE_KEY`) and fields (`FIELDS_KEY`) to the status's metadata.
 fn with_code(refusal: &Refusal, mut status: Status) -> Status {
     let stored = match refusal {
         Refusal::Rejected(rejection) => serde_json::to_value(rejection),
@@ -195,7 +195,7 @@ pub fn code_of(status: &Status) -> Option<&str> {
 
 /// The suggested next step in a status's metadata, if any.
 #[must_use]
-pub fn next_of(status: &Status) -> Option<String> {
+pub fn hint_of(status: &Status) -> Option<String> {
     Some(status.metadata().get(NEXT_KEY)?.to_str().ok()?.to_owned())
 }
 
@@ -222,7 +222,7 @@ mod tests {
         assert_eq!(status.code(), Code::FailedPrecondition);
         assert_eq!(status.message(), "release abc-web-2 is quarantined: exited with code 3");
         assert_eq!(exit_of(&status), Some(Exit::Rejected));
-        assert!(next_of(&status).unwrap().contains("quarantine release abc-web-2"));
+        assert!(hint_of(&status).unwrap().contains("quarantine release abc-web-2"));
     }
 
     #[test]
@@ -238,6 +238,6 @@ mod tests {
     #[test]
     fn non_ascii_next_step_is_sanitised() {
         let status = rejected("no", Some("look at ü"));
-        assert_eq!(next_of(&status).as_deref(), Some("look at ?"));
+        assert_eq!(hint_of(&status).as_deref(), Some("look at ?"));
     }
 }

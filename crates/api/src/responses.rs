@@ -7,7 +7,7 @@ use model::{Fence, Policy, RolloutId, fleet::Provenance};
 use serde::{Serialize, Serializer};
 
 use crate::{
-    enum_names::word,
+    enum_names::enum_label,
     exit::Exit,
     v1::{self, Outcome, RolloutKind, RolloutWord},
 };
@@ -83,7 +83,7 @@ impl v1::StatusResponse {
 }
 
 impl v1::ServiceStatus {
-    /// The commit of the completed release, for people.
+    /// The commit of the completed release, formatted for display.
     #[must_use]
     pub fn commit(&self) -> Option<String> {
         self.git_rev.as_deref().map(Provenance::describe_revision)
@@ -129,11 +129,12 @@ impl v1::HostStatus {
 }
 
 impl v1::Channel {
-    /// The part of `refused` that marks a running download. The log stores only the text, so it must not change.
+    /// The text in `refused` that marks a running download. It must not change, because the Raft log stores only the
+    /// text.
     pub const FETCHING: &str = "is being fetched and will be pushed afterwards";
-    /// The same for a lookup that will be retried.
+    /// The text in `refused` that marks a failed lookup, which will be retried. It must not change either.
     pub const LOOKUP_FAILED: &str = "cannot be looked up now";
-    /// The same for a rollback in progress.
+    /// The text in `refused` that marks a rollback in progress. It must not change either.
     const ROLLING_BACK: &str = "is a rollback, which this request may not interrupt";
 
     /// Whether the fleet has refused the release for a conflict that may need an operator, such as a due contract. The
@@ -192,19 +193,19 @@ impl v1::Rollout {
 
     /// Whether this is a rollback, automatic or requested.
     #[must_use]
-    pub fn goes_back(&self) -> bool {
+    pub fn is_rollback(&self) -> bool {
         self.is_undo() || self.kind() == RolloutKind::Rollback
     }
 
     /// The rollout that a watch without an id follows while this one is active. For a rollback, that is the reverted rollout.
     #[must_use]
-    pub fn followed(&self) -> RolloutId {
+    pub fn watched_id(&self) -> RolloutId {
         RolloutId(self.rollback_of.filter(|_| self.is_undo()).unwrap_or(self.id))
     }
 
     /// The phase, without its details.
     #[must_use]
-    pub fn phase_word(&self) -> RolloutWord {
+    pub fn phase_kind(&self) -> RolloutWord {
         self.phase.as_ref().map(v1::RolloutPhase::word).unwrap_or_default()
     }
 
@@ -228,20 +229,20 @@ impl v1::Rollout {
 impl fmt::Display for v1::RolloutPhase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.word() {
-            RolloutWord::Ended => f.pad(&word::<Outcome>(self.outcome)),
-            _ => f.pad(&word::<RolloutWord>(self.word)),
+            RolloutWord::Ended => f.pad(&enum_label::<Outcome>(self.outcome)),
+            _ => f.pad(&enum_label::<RolloutWord>(self.word)),
         }
     }
 }
 
 impl v1::GateStatus {
-    /// An alarm's last reading and its age, for people.
+    /// An alarm's last reading and its age, formatted for display.
     #[must_use]
     pub fn reading(&self) -> Option<String> {
         let value = self.value.as_ref().map(|value| format!(", last value {value}")).unwrap_or_default();
         Some(format!(
             "{} for {}{value}",
-            word::<v1::GateState>(self.state),
+            enum_label::<v1::GateState>(self.state),
             crate::format::seconds(self.lasted_ms?)
         ))
     }
@@ -348,9 +349,10 @@ mod tests {
             |exit_code| v1::Ended { outcome: UNKNOWN_VALUE, exit_code, ..v1::Ended::default() }.exit();
         assert_eq!([0, 1, 2, 3, 4].map(ended), [0, 1, 2, 3, 4]);
         assert_eq!([77, 256].map(ended), [1, 1], "unknown codes are failures");
-        let silent = |outcome: Outcome| v1::Ended { outcome: outcome.into(), ..v1::Ended::default() }.exit();
+        let without_code =
+            |outcome: Outcome| v1::Ended { outcome: outcome.into(), ..v1::Ended::default() }.exit();
         let outcomes = [Outcome::Unspecified, Outcome::Completed, Outcome::RolledBack, Outcome::Halted];
-        assert_eq!(outcomes.map(silent), [1, 0, 1, 3], "a missing code does not imply success");
+        assert_eq!(outcomes.map(without_code), [1, 0, 1, 3], "a missing code does not imply success");
     }
 
     #[test]

@@ -23,12 +23,12 @@ pub trait Texts {
 
     /// Makes all strings safe to print. Only `tail` and `query` keep their line breaks, because a tail is printed with a
     /// prefix on each line, and a query as a quoted string.
-    fn neutralize(&mut self) {
+    fn sanitize(&mut self) {
         self.edit_texts("", |field, text| {
             *text = if matches!(field, "tail" | "query") {
-                output::neutral_lines(text)
+                output::sanitize_lines(text)
             } else {
-                output::neutral(text).into()
+                output::sanitize(text).into()
             };
         });
     }

@@ -33,7 +33,7 @@ pub enum State {
 impl State {
     /// The machine-readable name, such as `needs_person`. A rollback counts as `in_progress`, which existing queries rely on.
     #[must_use]
-    pub fn word(self) -> &'static str {
+    pub fn label(self) -> &'static str {
         match self {
             Self::Unknown => "unknown",
             Self::Down => "down",
@@ -88,10 +88,10 @@ impl ServiceStatus {
     /// Whether an automatic or requested rollback is in progress, and not halted.
     #[must_use]
     pub fn is_rolling_back(&self) -> bool {
-        self.active.as_ref().is_some_and(|it| it.goes_back() && it.phase_word() != RolloutWord::Halted)
+        self.active.as_ref().is_some_and(|it| it.is_rollback() && it.phase_kind() != RolloutWord::Halted)
     }
 
-    /// Hosts have a system even without a system release.
+    /// Whether any release has been deployed. Always true for `@system`: hosts have an operating system from the start.
     fn is_deployed(&self) -> bool {
         self.is_system() || self.completed.is_some() || self.hosts.iter().any(|host| host.current.is_some())
     }
@@ -112,7 +112,7 @@ impl Hold {
             "changing" | "leader_learning" | "migrating" | "queued" | "retiring" | "retry_later"
             | "staging" | "wave_soak" => false,
             "host_silent" => self.ends_in_ms.is_none(),
-            // 0.1.0 mentions a drained holder only in this text.
+            // A person is needed if a drained host holds the slot, which agents of 0.1.0 report only in this text.
             "no_free_slot" => self.ends_when.contains("hosts admit"),
             _ => true,
         })

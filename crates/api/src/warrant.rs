@@ -1,4 +1,5 @@
-//! Signed calls. Any agent may forward a call to the leader, so the caller signs it to prevent forgery and tampering.
+//! Signed calls, known as warrants. Any agent may forward a call to the leader, so the caller signs it to prevent
+//! forgery and tampering.
 
 use std::{
     task::{Context, Poll},
@@ -8,7 +9,7 @@ use std::{
 use http_body_util::{BodyExt as _, Full};
 use model::{
     Release,
-    fleet::{Act, Ticket},
+    fleet::{Mutation, Ticket},
     key::KeyId,
     time::WallTime,
 };
@@ -29,9 +30,10 @@ pub const LIFETIME: Duration = Duration::from_secs(5 * 60);
 const KEY: &str = "deployinator-warrant-bin";
 /// The length of gRPC's message header.
 const PREFIX_BYTES: usize = 5;
-/// The largest request that fits in metadata. A larger one exceeds a field limit, and is refused anyway.
+/// The largest request that can be signed, because the warrant carries a copy of it in the metadata. A larger request
+/// exceeds the limit of one of its fields, and is refused anyway.
 const REQUEST_LIMIT_BYTES: usize = 11 << 10;
-const NUMBER_LIMIT_BYTES: usize = 64;
+const NONCE_LIMIT_BYTES: usize = 64;
 
 /// A channel that signs the calls that require it. Any generated client can use it.
 #[derive(Debug, Clone)]
@@ -60,7 +62,7 @@ impl Service<http::Request<Body>> for Signing {
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         // Take the channel that was polled for readiness, and leave the clone behind.
         let Self { mut channel, credentials } = std::mem::replace(self, self.clone());
-        let call = Call::at(request.uri().path()).filter(|call| call.is_signed());
+        let call = Call::from_path(request.uri().path()).filter(|call| call.is_signed());
         Box::pin(async move {
             let Some((call, credentials)) = call.zip(credentials) else {
                 return Ok(channel.call(request).await?);
@@ -106,7 +108,7 @@ pub fn sign(credentials: &Credentials, call: Call, request: &[u8], now: SystemTi
 
 /// The warrant that came with a call.
 #[must_use]
-pub fn of(metadata: &MetadataMap) -> Option<v1::Warrant> {
+pub fn from_metadata(metadata: &MetadataMap) -> Option<v1::Warrant> {
     Message::decode(metadata.get_bin(KEY)?.to_bytes().ok()?).ok()
 }
 
@@ -129,9 +131,9 @@ impl Signed {
         let key = Purpose::Call.signer(warrant.certificates.first()?, &warrant.call, &warrant.signature)?;
         let v1::SignedCall { fleet, call, request, number, ends_ms } =
             Message::decode(&warrant.call[..]).ok()?;
-        let ticket =
-            (number.len() <= NUMBER_LIMIT_BYTES).then_some(Ticket { ends: WallTime(ends_ms), number })?;
-        Some(Self { key, fleet, call: Call::named(&call)?, ticket, request })
+        let ticket = (number.len() <= NONCE_LIMIT_BYTES)
+            .then_some(Ticket { expires_at: WallTime(ends_ms), nonce: number })?;
+        Some(Self { key, fleet, call: Call::from_name(&call)?, ticket, request })
     }
 
     /// Whether this is the request that was signed.
@@ -139,13 +141,13 @@ impl Signed {
         M::decode(&self.request[..]).is_ok_and(|signed| signed == *request)
     }
 
-    /// Converts the signed request to an act. For a push, `release` resolves the source to a release.
-    pub fn act(&self, release: impl FnOnce(&Push) -> Option<Release>) -> Option<Act> {
+    /// Converts the signed request to a mutation. For a push, `release` resolves the source to a release.
+    pub fn to_mutation(&self, release: impl FnOnce(&Push) -> Option<Release>) -> Option<Mutation> {
         let request = &self.request[..];
         match self.call {
             Call::Push => {
                 let push: Push = v1::PushRequest::decode(request).ok()?.try_into().ok()?;
-                release(&push).map(|release| push.into_act(release))
+                release(&push).map(|release| push.into_mutation(release))
             }
             Call::Revert => v1::RevertRequest::decode(request).ok()?.try_into().ok(),
             Call::Rollback => v1::RollbackRequest::decode(request).ok()?.try_into().ok(),

@@ -12,7 +12,7 @@ use api::Exit;
 use model::key::KeyId;
 use ports::fault::Chain;
 use provision::saved_fleets::Fleets;
-use tls::{Book, Credentials, Kind, Name, OwnKey, Sources};
+use tls::{Book, Credentials, Kind, Name, SelfSignedKey, Sources};
 
 use crate::{
     failure::Failure,
@@ -45,8 +45,8 @@ impl TlsSource {
             _ => return Self::Folder(text.into()),
         };
         let (cluster, role) = rest.split_once('/').unwrap_or((rest, ""));
-        let given = |text: &str| Some(text.to_owned()).filter(|text| !text.is_empty());
-        Self::Aws { cluster: given(cluster), role: given(role) }
+        let non_empty = |text: &str| Some(text.to_owned()).filter(|text| !text.is_empty());
+        Self::Aws { cluster: non_empty(cluster), role: non_empty(role) }
     }
 
     /// Prepares the value for saving: makes paths absolute, and defaults the cluster name to the fleet name.
@@ -78,7 +78,7 @@ impl fmt::Display for TlsSource {
     }
 }
 
-/// Credentials, and the notary that proves their key if they have no certificate.
+/// TLS credentials. If they have no certificate, `notary` proves to agents who owns the key, through AWS or OIDC.
 pub(crate) struct Login {
     credentials: Credentials,
     notary: Option<Arc<UserNotary>>,
@@ -94,7 +94,7 @@ impl Login {
     }
 
     fn trusting(self, agents: Vec<KeyId>) -> Self {
-        Self { credentials: self.credentials.trusting(agents), ..self }
+        Self { credentials: self.credentials.with_pinned_keys(agents), ..self }
     }
 }
 
@@ -146,7 +146,7 @@ fn load_certificate(folder: &Path, pinned: &[KeyId]) -> Result<Credentials, Fail
             files(&fleets.keys(&fleet)).filter(|file| file.extension().is_some_and(|end| end == "json"));
         agents.extend(books.flat_map(|file| Book::open(&file, &fleet).find(|_| true).into_keys()));
     }
-    Ok(credentials.trusting(agents))
+    Ok(credentials.with_pinned_keys(agents))
 }
 
 fn login_with_key(
@@ -173,26 +173,27 @@ fn login_with_key(
         ["AWS_PROFILE", "AWS_ACCESS_KEY_ID", "AWS_ROLE_ARN"]
             .map(|name| env::var_os(name).filter(|_| token.is_none())),
     );
-    let (file, book) = (
-        folder.join(format!("{:x}.key", hash(&identity))),
-        folder.join(format!("{:x}.json", hash(&source.to_string()))),
-    );
+    let file = folder.join(format!("{:x}.key", hash(&identity)));
+    let book = folder.join(format!("{:x}.json", hash(&source.to_string())));
     // Keep the current key: agents may still accept it, and a new one cannot be proven while STS is down.
     let age = |file: &PathBuf| file.metadata().ok()?.modified().ok()?.elapsed().ok();
-    for old in files(&folder).filter(|old| *old != file && age(old).is_some_and(|age| MAX_KEY_AGE < age)) {
+    for old in files(&folder).filter(|old| *old != file && age(old).is_some_and(|age| age > MAX_KEY_AGE)) {
         let _ = fs::remove_file(old);
     }
-    let name = Name { fleet: format!("spiffe://{fleet}"), kind: Kind::Person, own: "you".into() };
+    let name = Name { fleet: format!("spiffe://{fleet}"), kind: Kind::Person, id: "you".into() };
     let github = GitHub::new(file.with_extension("sent"));
     let notary =
         Arc::new(UserNotary { book: Book::open(&book, fleet), fleet: fleet.into(), token, github, aws });
-    let sources =
-        Sources { folder: None, own: Some(OwnKey { file, name, ca }), notary: Some(notary.clone()) };
+    let sources = Sources {
+        folder: None,
+        self_signed: Some(SelfSignedKey { file, name, ca }),
+        notary: Some(notary.clone()),
+    };
     let credentials = Credentials::new(sources).map_err(|error| usage(Chain(&error).to_string(), next))?;
     Ok(Login { credentials, notary: Some(notary) })
 }
 
-/// Used only for file names. If another build hashes differently, the CLI just proves a new key.
+/// Used only for file names. If another build hashes differently, the CLI just creates and authenticates a new key.
 fn hash(value: &impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     value.hash(&mut hasher);

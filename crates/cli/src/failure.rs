@@ -3,7 +3,7 @@
 use std::io::Write as _;
 
 pub(crate) use api::Failure;
-use model::output::{neutral_json, redact};
+use model::output::{redact, sanitize_json};
 use serde_json::json;
 
 use crate::render;
@@ -12,7 +12,7 @@ pub(crate) fn print(Failure { exit, text, next }: &Failure, json: bool) {
     if json {
         let text = json!({ "error": text, "next": next, "exit_code": exit.code() });
         // If the write fails, the exit code still reports the failure.
-        let _ = writeln!(std::io::stdout(), "{}", neutral_json(&redact(&text.to_string())));
+        let _ = writeln!(std::io::stdout(), "{}", sanitize_json(&redact(&text.to_string())));
         return;
     }
     render::to_stderr(&render::format_for_stderr(&format!("deployinator: {text}")));

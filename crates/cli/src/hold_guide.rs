@@ -35,7 +35,7 @@ fn plain_text(markdown: &str) -> String {
     for event in Parser::new(markdown) {
         match event {
             Event::Code(code) if code.starts_with("deployinator ") => text.extend(["`", &code, "`"]),
-            Event::Text(words) | Event::Code(words) => text.push_str(&words),
+            Event::Text(content) | Event::Code(content) => text.push_str(&content),
             Event::SoftBreak => text.push(' '),
             Event::Start(Tag::List(first)) => lists.push(first),
             Event::Start(Tag::Item) => {

@@ -34,7 +34,8 @@ pub fn main(version: &'static str) -> ExitCode {
             return ExitCode::from(code);
         }
     };
-    // The command runs on this thread, and may block on SSH or a prompt. The worker keeps its connections alive.
+    // The command runs on this thread, and may block on SSH or a prompt. One worker thread keeps the API connections
+    // alive meanwhile.
     let runtime = match tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {

@@ -19,7 +19,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
-use crate::support::{Output, agent, command, ended, run};
+use crate::support::{Output, agent, command, run, wait_for_exit};
 
 /// Creates a release in a temporary directory.
 fn release() -> (TempDir, PathBuf) {
@@ -32,7 +32,7 @@ fn release() -> (TempDir, PathBuf) {
 }
 
 async fn run_in(folder: &TempDir, arguments: &[&str]) -> Output {
-    ended(command(&[], arguments).current_dir(folder.path()).spawn().unwrap()).await
+    wait_for_exit(command(&[], arguments).current_dir(folder.path()).spawn().unwrap()).await
 }
 
 #[tokio::test]

@@ -8,7 +8,7 @@ use model::fleet::{Obstacle, Refusal};
 
 use crate::support::{agent, fleet, run, send_end};
 
-/// `web` is idle on dir-1111, and its channel has named dir-2222 since r7.
+/// The service `web` with no active rollout. It runs dir-1111, but its channel changed to dir-2222 after rollout r7.
 fn idle(refused: Option<&str>, delayed: bool) -> ServiceStatus {
     let mut web = ServiceStatus { active: None, ..fleet::service() };
     let refused = refused.map(str::to_owned);

@@ -13,7 +13,7 @@ use crate::support::{
     run, send_end,
 };
 
-/// `web` is idle, and the contract of generation 7 waits.
+/// A status in which `web` has no active rollout, and `bin/contract` for schema generation 7 is due in three hours.
 pub(crate) fn status() -> StatusResponse {
     let contract = v1::PendingContract {
         service: "web".into(),
@@ -36,17 +36,17 @@ pub(crate) fn status() -> StatusResponse {
     StatusResponse { fleet_level: 3, services: vec![web], ..fleet::status() }
 }
 
-fn state(word: MigrationWord) -> Option<v1::MigrationState> {
-    Some(v1::MigrationState { word: word.into(), tail: "lock timeout".into(), ..Default::default() })
+fn state(kind: MigrationWord) -> Option<v1::MigrationState> {
+    Some(v1::MigrationState { word: kind.into(), tail: "lock timeout".into(), ..Default::default() })
 }
 
-fn edited(edit: impl FnOnce(&mut v1::Database)) -> StatusResponse {
+fn status_with(edit: impl FnOnce(&mut v1::Database)) -> StatusResponse {
     let mut status = status();
     edit(status.services[0].database.as_mut().unwrap());
     status
 }
 
-async fn check(agent: &FakeAgent, input: &str, code: i32, expected: &str) {
+async fn assert_command(agent: &FakeAgent, input: &str, code: i32, expected: &str) {
     let output = run(&[agent], &input.split(' ').collect::<Vec<_>>()).await;
     let text = output.out + &output.err;
     assert!(output.code == Some(code) && text.contains(expected), "{input}: {:?}: {text}", output.code);
@@ -78,18 +78,18 @@ async fn database_features_require_fleet_level_3() {
         &format!("{push} --service worker"),
         "rollback --service web --service worker",
     ] {
-        check(&agent, input, 5, "needs fleet level 3").await;
+        assert_command(&agent, input, 5, "needs fleet level 3").await;
     }
     for key in ["downtime = true", "contract_after = 'manual'", "schema_of = 'api'"] {
         write("policy", key);
-        check(&agent, &format!("{push} --policy {dir}/policy"), 5, "needs fleet level 3").await;
-        check(&agent, &format!("policy set {dir}/policy web"), 5, "needs fleet level 3").await;
+        assert_command(&agent, &format!("{push} --policy {dir}/policy"), 5, "needs fleet level 3").await;
+        assert_command(&agent, &format!("policy set {dir}/policy web"), 5, "needs fleet level 3").await;
     }
     write("deployinator.toml", "[environment]\nA = 'b'");
-    check(&agent, &push, 5, "deployinator.toml needs fleet level 3").await;
+    assert_command(&agent, &push, 5, "deployinator.toml needs fleet level 3").await;
     assert!(operations(&agent).is_empty() && agent.script().pushed.is_empty());
     write("deployinator.toml", "[other_tool]\nA = 'b'");
-    check(&agent, &push, 0, "accepted").await;
+    assert_command(&agent, &push, 0, "accepted").await;
 }
 
 #[tokio::test]
@@ -101,6 +101,7 @@ async fn status_shows_remaining_rollback_window() {
             "minimum schema version: 6",
             "with worker",
             "last backup: web-53.dump",
+            // Until `bin/contract` has run, a rollback is still possible.
             "in 3 h 0 min; the way back stays open",
         ],
     );
@@ -109,21 +110,33 @@ async fn status_shows_remaining_rollback_window() {
 #[tokio::test]
 async fn status_names_the_backup_that_was_restored() {
     let backup = |id| v1::DatabaseBackup { id, name: Some(format!("web-{id}.dump")), ..Default::default() };
-    let status = edited(|it| (it.backups, it.restored_backup) = (vec![backup(41), backup(53)], Some(41)));
-    check(&agent_with_statuses(vec![status]).await, "status", 0, "restored from: web-41.dump (backup 41)")
-        .await;
+    let status =
+        status_with(|it| (it.backups, it.restored_backup) = (vec![backup(41), backup(53)], Some(41)));
+    assert_command(
+        &agent_with_statuses(vec![status]).await,
+        "status",
+        0,
+        "restored from: web-41.dump (backup 41)",
+    )
+    .await;
 }
 
 #[tokio::test]
 async fn contract_wait_exit_code_matches_result() {
-    let ended = |word| edited(|it| it.contract.as_mut().unwrap().state = state(word));
+    let ended = |kind| status_with(|it| it.contract.as_mut().unwrap().state = state(kind));
     for (after, code, expected) in [
-        (edited(|it| (it.contract, it.contracted) = (None, 7)), 0, "contracted"),
-        (edited(|it| it.contract = None), 1, "reversed"),
+        (status_with(|it| (it.contract, it.contracted) = (None, 7)), 0, "contracted"),
+        (status_with(|it| it.contract = None), 1, "reversed"),
         (ended(MigrationWord::Failed), 3, "lock timeout"),
         (ended(MigrationWord::Unknown), 3, "migration resolve dir-1111"),
     ] {
-        check(&agent_with_statuses(vec![status(), after]).await, "contract web --wait", code, expected).await;
+        assert_command(
+            &agent_with_statuses(vec![status(), after]).await,
+            "contract web --wait",
+            code,
+            expected,
+        )
+        .await;
     }
 }
 
@@ -131,20 +144,25 @@ async fn contract_wait_exit_code_matches_result() {
 async fn floor_blocks_rollback_and_needs_confirmation() {
     let agent = with_history(status()).await;
     let set = "schema set 0 --service web --reason WHY";
-    // The backup suits only the generation just below the floor.
-    check(&agent, "rollback web --dry-run", 5, "restore the database, and then run").await;
-    let agent = with_history(edited(|database| database.floor = 1)).await;
-    check(&agent, "rollback web --dry-run", 5, &format!("web-53.dump, and then run: `deployinator {set}`"))
-        .await;
-    check(&agent, set, 64, "--yes").await;
+    // The error names the backup only if the rollback target (generation 0) is exactly one generation below the floor.
+    assert_command(&agent, "rollback web --dry-run", 5, "restore the database, and then run").await;
+    let agent = with_history(status_with(|database| database.floor = 1)).await;
+    assert_command(
+        &agent,
+        "rollback web --dry-run",
+        5,
+        &format!("web-53.dump, and then run: `deployinator {set}`"),
+    )
+    .await;
+    assert_command(&agent, set, 64, "--yes").await;
     assert!(operations(&agent).is_empty());
-    check(&agent, &format!("{set} --yes"), 0, "minimum schema version of web, worker to 0").await;
+    assert_command(&agent, &format!("{set} --yes"), 0, "minimum schema version of web, worker to 0").await;
 }
 
 #[tokio::test]
 async fn joint_rollback_is_one_request_or_is_refused() {
     let input = "rollback --service web --service worker";
-    let mut status = edited(|it| it.floor = 0);
+    let mut status = status_with(|it| it.floor = 0);
     status.services[0].migrations = vec![v1::Migration {
         release: "dir-0000".into(),
         host: None,
@@ -152,18 +170,18 @@ async fn joint_rollback_is_one_request_or_is_refused() {
     }];
     status.services.push(v1::ServiceStatus { service: "worker".into(), ..status.services[0].clone() });
     let agent = with_history(status.clone()).await;
-    check(&agent, input, 0, "of web, worker").await;
+    assert_command(&agent, input, 0, "of web, worker").await;
     let push = agent.script().pushed.remove(0);
     assert_eq!((&*push.source, push.also, push.downtime), ("dir-0000", vec!["worker".into()], false));
-    check(&agent, "rollback --service web --service web", 64, "named twice").await;
+    assert_command(&agent, "rollback --service web --service web", 64, "named twice").await;
 
     status.services[0].database = None;
-    check(&with_history(status.clone()).await, input, 5, "not known to share a database").await;
+    assert_command(&with_history(status.clone()).await, input, 5, "not known to share a database").await;
     status.services[0].active = Some(fleet::rollout());
-    check(&with_history(status.clone()).await, input, 5, "--to RELEASE").await;
+    assert_command(&with_history(status.clone()).await, input, 5, "--to RELEASE").await;
     status.services[1].migrations.clear();
     status.services[1].policy = Some(v1::Policy { downtime: true, ..Default::default() });
-    check(&with_history(status).await, input, 5, "may need downtime").await;
+    assert_command(&with_history(status).await, input, 5, "may need downtime").await;
 }
 
 #[tokio::test]
@@ -174,11 +192,11 @@ async fn until_canary_waits_for_the_first_wave_of_every_service() {
                 v1::Rollout { waves, joint: vec!["web".into(), "worker".into()], ..fleet::rollout() };
             v1::ServiceStatus { service: name.into(), active: Some(active), ..fleet::service() }
         };
-        let picture =
+        let snapshot =
             StatusResponse { services: vec![service("web", 2), service("worker", worker_waves)], ..status() };
         let agent =
-            support::agent(vec![StreamStep::Send(Item::Picture(picture)), send_end(Outcome::RolledBack)])
+            support::agent(vec![StreamStep::Send(Item::Picture(snapshot)), send_end(Outcome::RolledBack)])
                 .await;
-        check(&agent, "watch web --until canary", code, "").await;
+        assert_command(&agent, "watch web --until canary", code, "").await;
     }
 }

@@ -5,13 +5,14 @@ use std::{fs, path::Path};
 use api::fake::FakeAgent;
 
 use crate::support::{
-    Output, command, ended,
+    Output, command,
     operators::{agent, assert_contains},
+    wait_for_exit,
 };
 
 /// Runs the CLI with the given `HOME`, and no agents in the environment.
 async fn run_in(home: &Path, arguments: &[&str]) -> Output {
-    ended(command(&[], arguments).env("HOME", home).spawn().unwrap()).await
+    wait_for_exit(command(&[], arguments).env("HOME", home).spawn().unwrap()).await
 }
 
 async fn add_fleet(home: &Path, name: &str, agent: &FakeAgent) {
@@ -42,7 +43,7 @@ async fn fleet_is_selected_by_name_or_default() {
     // `--agent` and the environment take precedence over the default fleet.
     drop(prod);
     let listed = command(&[other.address().to_string()], &["status"]).env("HOME", home).spawn().unwrap();
-    assert_eq!(ended(listed).await.code, Some(0));
+    assert_eq!(wait_for_exit(listed).await.code, Some(0));
     let named = ["status", "--agent", &other.address().to_string()];
     assert_eq!(run_in(home, &named).await.code, Some(0));
     assert_eq!(run_in(home, &[&["--fleet", "prod"], &named[..]].concat()).await.code, Some(0));
@@ -79,6 +80,6 @@ async fn fleet_can_be_replaced_and_bad_file_gets_hint() {
     add_fleet(home, "prod", &prod).await;
     assert_eq!(run_in(home, &["status"]).await.code, Some(0), "the fleet is still the default");
 
-    let without_home = ended(command(&[], &["fleets", "list"]).spawn().unwrap()).await;
+    let without_home = wait_for_exit(command(&[], &["fleets", "list"]).spawn().unwrap()).await;
     assert_eq!(without_home.code, Some(64), "{}", without_home.err);
 }

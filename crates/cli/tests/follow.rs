@@ -14,17 +14,17 @@ use tokio::{
     time::timeout,
 };
 
-use crate::support::{ended, fleet, run, start};
+use crate::support::{fleet, run, start, wait_for_exit};
 
 /// An agent that returns each status once, and then an error that ends the command.
 pub(crate) async fn scripted_agent(statuses: Vec<StatusResponse>) -> FakeAgent {
-    let gone = Refusal::UnknownService { service: "web".parse().unwrap(), declared: Vec::new() };
-    let status = Some(Err(refusal::refused(&gone)));
+    let unknown_service = Refusal::UnknownService { service: "web".parse().unwrap(), declared: Vec::new() };
+    let status = Some(Err(refusal::refused(&unknown_service)));
     FakeAgent::start(Script { statuses: statuses.into(), status, ..Script::default() }).await
 }
 
-/// The same status, ten seconds later.
-fn later() -> StatusResponse {
+/// `fleet::status()` as it would be ten seconds later.
+fn later_status() -> StatusResponse {
     let mut status = fleet::status();
     status.revision += 1;
     status.services[0].holds[0].lasted_ms += 10_000;
@@ -42,13 +42,16 @@ fn later() -> StatusResponse {
 
 #[tokio::test]
 async fn a_pipe_gets_the_status_and_then_only_its_changes() {
-    let mut changed = later();
+    let mut changed = later_status();
     changed.services[0].holds.clear();
     changed.services[0].hosts[0].trouble = "the disk is full".into();
     changed.services[0].mixed = true;
     changed.services[0].hosts.remove(2);
-    let output =
-        run(&[&scripted_agent(vec![fleet::status(), later(), changed]).await], &["status", "--follow"]).await;
+    let output = run(
+        &[&scripted_agent(vec![fleet::status(), later_status(), changed]).await],
+        &["status", "--follow"],
+    )
+    .await;
     let ["", first, change] = output.out.split("--- ").collect::<Vec<_>>()[..] else {
         panic!("{}", output.out)
     };
@@ -70,17 +73,18 @@ async fn lost_quorum_does_not_report_holds_as_ended() {
     stale.services[0].holds.clear();
     let output =
         run(&[&scripted_agent(vec![fleet::status(), stale, fleet::status()]).await], &["status", "-f"]).await;
-    let ["", _, lost, back] = output.out.split("--- ").collect::<Vec<_>>()[..] else {
+    let ["", _, lost, recovered] = output.out.split("--- ").collect::<Vec<_>>()[..] else {
         panic!("{}", output.out)
     };
     assert!(lost.contains("STALE") && !lost.contains("ended:"), "{lost}");
-    assert!(back.contains("needs action:") && !back.contains("STALE"), "{back}");
+    assert!(recovered.contains("needs action:") && !recovered.contains("STALE"), "{recovered}");
 }
 
 #[tokio::test]
 async fn json_fails_over_and_exits_when_pipe_closes() {
     let first =
-        FakeAgent::start(Script { statuses: [fleet::status(), later()].into(), ..Script::default() }).await;
+        FakeAgent::start(Script { statuses: [fleet::status(), later_status()].into(), ..Script::default() })
+            .await;
     let second = FakeAgent::start(Script::default()).await;
     let mut child = start(&[&first, &second], &["status", "--follow", "--output", "json"]);
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
@@ -93,13 +97,13 @@ async fn json_fails_over_and_exits_when_pipe_closes() {
     assert_eq!(status["item"], "status");
     assert_eq!(
         status["services"][0]["holds"][0]["needs_person"], true,
-        "it should be inferred for older agents"
+        "needs_person should be inferred for older agents"
     );
     assert_eq!(next().await["item"], "unavailable");
     second.script().status = Some(Ok(fleet::status()));
     assert_eq!(next().await, status);
     drop(lines);
-    assert_eq!(ended(child).await.code, Some(0));
+    assert_eq!(wait_for_exit(child).await.code, Some(0));
 }
 
 #[tokio::test]

@@ -42,7 +42,8 @@ prometheus = "http://127.0.0.1:9090"
 query = "up ##[error] \u202e\n::x"
 "#;
 
-/// r42 after its canary has soaked, with these holds. Those that end in `!` need a person.
+/// A status in which rollout r42 has soaked its canary and waits on the named `holds`. A `!` after a name marks a hold
+/// that needs an operator.
 pub(crate) fn status(holds: &[&str]) -> StatusResponse {
     let hold = |name: &&str| Hold {
         name: name.trim_end_matches('!').into(),
@@ -72,12 +73,12 @@ pub(crate) fn status(holds: &[&str]) -> StatusResponse {
 
 /// An agent whose watch shows this status twice, and then this outcome.
 async fn agent(status: StatusResponse, outcome: Outcome) -> FakeAgent {
-    let picture = StreamStep::Send(Item::Picture(status.clone()));
+    let snapshot = StreamStep::Send(Item::Picture(status.clone()));
     FakeAgent::start(Script {
         status: Some(Ok(status)),
         history: fleet::history(),
         push: Some(Ok(PushResponse { rollout: 50, ..PushResponse::default() })),
-        watches: [vec![picture.clone(), picture, send_end(outcome)]].into(),
+        watches: [vec![snapshot.clone(), snapshot, send_end(outcome)]].into(),
         ..Script::default()
     })
     .await
@@ -198,10 +199,10 @@ async fn rollback_fails_if_quarantine_is_refused() {
 
 #[tokio::test]
 async fn lift_reports_quarantine_in_other_service() {
-    let mut now = status(&[]);
-    let worker = api::v1::ServiceStatus { service: "worker".into(), ..now.services[0].clone() };
-    now.services.push(worker);
-    let agent = agent(now, Outcome::Completed).await;
+    let mut fleet_status = status(&[]);
+    let worker = api::v1::ServiceStatus { service: "worker".into(), ..fleet_status.services[0].clone() };
+    fleet_status.services.push(worker);
+    let agent = agent(fleet_status, Outcome::Completed).await;
     let output = assert_exit(&agent, "quarantine lift dir-0bad --service web --reason fixed --yes", 0).await;
     assert!(output.out.contains("--service worker"), "{}", output.out);
 }

@@ -95,7 +95,7 @@ async fn unknown_host_is_rejected_before_any_change() {
     let output = run(&[&agent], &["hosts", "drain", "h9"]).await;
     assert_eq!(output.code, Some(5), "{}", output.err);
     assert!(output.err.contains("h9") && output.err.contains("`deployinator hosts list`"), "{}", output.err);
-    assert!(agent.script().operated.is_empty());
+    assert!(agent.script().operator_requests.is_empty());
 }
 
 #[tokio::test]

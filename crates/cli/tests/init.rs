@@ -5,7 +5,7 @@ use std::{
     process::{Command, Output},
 };
 
-/// Runs `init` in a project named `shop`. Returns its output, and the file if it wrote one.
+/// Runs `init` in a project named `shop`. Returns its output, and the parsed `deployinator.toml` if it wrote one.
 fn init(args: &[&str]) -> (Output, Option<toml::Table>) {
     let dir = tempfile::tempdir().unwrap();
     let root = dir.path().join("shop");

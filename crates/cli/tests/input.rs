@@ -10,9 +10,9 @@ use api::{
 use tokio::io::AsyncWriteExt as _;
 
 use crate::support::{
-    command, ended, fleet,
+    command, fleet,
     operators::{agent, agent_with_statuses, assert_contains, operations},
-    run,
+    run, wait_for_exit,
 };
 
 /// A status with the services `web` and `api`.
@@ -36,7 +36,7 @@ async fn service_name_is_required_only_if_ambiguous() {
     let output = run(&[&agent], &["pause"]).await;
     assert_eq!(output.code, Some(64), "{}", output.err);
     assert!(output.err.contains("web, api") && output.err.contains("--service"), "{}", output.err);
-    assert!(agent.script().operated.is_empty());
+    assert!(agent.script().operator_requests.is_empty());
 }
 
 #[tokio::test]
@@ -63,13 +63,16 @@ async fn release_is_selected_by_id_prefix() {
 async fn empty_agent_list_is_treated_as_unset() {
     let agent = agent().await;
     let address = agent.address().to_string();
-    for listed in ["", ",", "h1:port"] {
+    for agent_list in ["", ",", "h1:port"] {
         let input = ["status", "--agent", &address];
-        let output = ended(command(&[], &input).env("DEPLOYINATOR_AGENTS", listed).spawn().unwrap()).await;
-        assert_eq!(output.code, Some(0), "{listed:?}: {}", output.err);
+        let output =
+            wait_for_exit(command(&[], &input).env("DEPLOYINATOR_AGENTS", agent_list).spawn().unwrap()).await;
+        assert_eq!(output.code, Some(0), "{agent_list:?}: {}", output.err);
     }
-    let listed = format!("{address},");
-    let output = ended(command(&[], &["status"]).env("DEPLOYINATOR_AGENTS", listed).spawn().unwrap()).await;
+    let agent_list = format!("{address},");
+    let output =
+        wait_for_exit(command(&[], &["status"]).env("DEPLOYINATOR_AGENTS", agent_list).spawn().unwrap())
+            .await;
     assert_eq!(output.code, Some(0), "{}", output.err);
     let output = run(&[&agent], &["locks", "break"]).await;
     assert!(output.code == Some(64) && !output.err.contains("--agent"), "{}", output.err);
@@ -80,11 +83,11 @@ async fn policy_is_read_from_stdin_and_diffed() {
     let agent = agent().await;
     let agents = [agent.address().to_string()];
     let utf16: Vec<u8> = "\u{feff}soak = \"300ms\"\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
-    for saved in [&b"\xef\xbb\xbfsoak = \"300ms\"\r\n"[..], &utf16] {
+    for encoded in [&b"\xef\xbb\xbfsoak = \"300ms\"\r\n"[..], &utf16] {
         let mut child =
             command(&agents, &["policy", "set", "-", "web"]).stdin(Stdio::piped()).spawn().unwrap();
-        child.stdin.take().unwrap().write_all(saved).await.unwrap();
-        let output = ended(child).await;
+        child.stdin.take().unwrap().write_all(encoded).await.unwrap();
+        let output = wait_for_exit(child).await;
         assert_eq!(output.code, Some(0), "{}", output.err);
         assert_contains(&output, &["soak: ", "→ \"300ms\""]);
     }

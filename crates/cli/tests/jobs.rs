@@ -9,15 +9,15 @@ use model::fleet::JobWait;
 use tokio::io::AsyncReadExt as _;
 
 use crate::support::{
-    Output, ended, fleet,
+    Output, fleet,
     operators::{agent_with_statuses, assert_contains, operations},
-    run, start,
+    run, start, wait_for_exit,
 };
 
 const RUN: &str = "h1.mail-1";
 const FENCE: v1::Fence = v1::Fence { incarnation: 1, revision: 7 };
 
-/// Two stopped services, of which the second has the job.
+/// A status with the stopped services `web` and `worker`. `worker` has `job`, under the name `mail`.
 fn status(job: v1::JobStatus) -> v1::StatusResponse {
     let service = |name: &str, jobs| v1::ServiceStatus {
         service: name.into(),
@@ -43,14 +43,14 @@ fn finished(run: &str, outcome: JobOutcome) -> v1::StatusResponse {
     status(v1::JobStatus { last: Some(last), ..Default::default() })
 }
 
-fn on_host() -> v1::RunStatus {
+fn run_status() -> v1::RunStatus {
     v1::RunStatus { run: RUN.into(), service: "worker".into(), job: "mail".into(), ..Default::default() }
 }
 
 /// An agent that starts the job, and sends one line of output.
-async fn running(end: StreamStep<Item>, last: v1::StatusResponse) -> FakeAgent {
+async fn agent_running_job(end: StreamStep<Item>, last: v1::StatusResponse) -> FakeAgent {
     let agent = agent_with_statuses(vec![status(Default::default()), locked(true), last]).await;
-    agent.script().runs = vec![on_host()];
+    agent.script().runs = vec![run_status()];
     agent.script().run_output = Some(vec![StreamStep::Send(Item::Output(b"sent\n".into())), end]);
     agent
 }
@@ -62,8 +62,8 @@ async fn cli(agent: &FakeAgent, line: &str) -> Output {
 #[tokio::test]
 async fn run_prints_output_and_returns_the_exit_code() {
     for (code, timed_out, expected) in [(0, false, 0), (7, false, 7), (0, true, 1)] {
-        let end = Item::Status(v1::RunStatus { exit_code: Some(code), timed_out, ..on_host() });
-        let agent = running(StreamStep::Send(end), status(Default::default())).await;
+        let end = Item::Status(v1::RunStatus { exit_code: Some(code), timed_out, ..run_status() });
+        let agent = agent_running_job(StreamStep::Send(end), status(Default::default())).await;
         let output = cli(&agent, "run --job mail").await;
         assert_eq!((output.code, output.out.as_str()), (Some(expected), "sent\n"), "{}", output.err);
         assert!(matches!(&operations(&agent)[..], [Operation::RunJob(it)] if it.service == "worker"));
@@ -77,14 +77,15 @@ async fn lost_connection_uses_only_this_runs_result() {
         (RUN, JobOutcome::Failed, 1),
         ("h1.mail-2", JobOutcome::Succeeded, 69),
     ] {
-        let agent = running(StreamStep::Fail(None), finished(id, outcome)).await;
+        let agent = agent_running_job(StreamStep::Fail(None), finished(id, outcome)).await;
         assert_eq!(cli(&agent, "run --job mail").await.code, Some(expected));
     }
 }
 
 #[tokio::test]
 async fn detach_succeeds_only_after_the_start() {
-    let output = cli(&running(StreamStep::KeepOpen, locked(true)).await, "run --job mail --detach").await;
+    let output =
+        cli(&agent_running_job(StreamStep::KeepOpen, locked(true)).await, "run --job mail --detach").await;
     assert_eq!((output.code, output.out.trim()), (Some(0), RUN));
     for started in [false, true] {
         let statuses =
@@ -97,12 +98,12 @@ async fn detach_succeeds_only_after_the_start() {
 
 #[tokio::test]
 async fn interrupt_says_that_the_job_continues() {
-    let agent = running(StreamStep::KeepOpen, locked(true)).await;
+    let agent = agent_running_job(StreamStep::KeepOpen, locked(true)).await;
     let mut child = start(&[&agent], &["run", "--job", "mail"]);
     child.stdout.as_mut().unwrap().read_u8().await.unwrap();
     let pid = nix::unistd::Pid::from_raw(child.id().unwrap().cast_signed());
     nix::sys::signal::kill(pid, nix::sys::signal::SIGINT).unwrap();
-    let output = ended(child).await;
+    let output = wait_for_exit(child).await;
     assert_eq!(output.code, Some(130));
     assert!(output.err.contains("the job keeps running"), "{}", output.err);
 }
@@ -123,7 +124,7 @@ async fn status_and_runs_show_a_timeout() {
     job.last_skipped_ms = Some(0);
     job.blocked_by = Some("the service is stopped".into());
     let agent = agent_with_statuses(vec![status]).await;
-    agent.script().runs = vec![v1::RunStatus { timed_out: true, stopped: true, ..on_host() }];
+    agent.script().runs = vec![v1::RunStatus { timed_out: true, stopped: true, ..run_status() }];
     assert_contains(
         &cli(&agent, "status").await,
         &[
@@ -162,7 +163,7 @@ async fn stop_waits_for_a_running_job() {
 }
 
 #[tokio::test]
-async fn refusals_give_a_way_out() {
+async fn refusals_suggest_a_next_step() {
     let idle = || status(Default::default());
     for (state, wait, line, expected) in [
         (idle(), JobWait::NoHost, "run --job mail --host h9", "h9 cannot run the job mail"),

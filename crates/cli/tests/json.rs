@@ -15,14 +15,14 @@ use model::{
 };
 use serde_json::Value;
 
-use crate::support::{ended as finished, fleet, start};
+use crate::support::{fleet, start, wait_for_exit};
 
 /// Records each command, its exit code and its output, in the format of `tests/released`.
 const GOLDEN: &str = "tests/json.golden";
 const PAGE: &str = "../../docs/json.md";
 
 /// Asserts a file's content, or rewrites the file if `JSON_PAGE` is set.
-fn check(file: &str, expected: &str) {
+fn assert_file(file: &str, expected: &str) {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(file);
     if std::env::var_os("JSON_PAGE").is_some() {
         fs::write(path, expected).unwrap();
@@ -99,7 +99,7 @@ fn script() -> Script {
         ]]
         .into(),
         events: [vec![StreamStep::Send(events_response::Item::Event(began))]].into(),
-        logs: [vec![StreamStep::Send(fleet::reached()), StreamStep::Send(fleet::lines())]].into(),
+        logs: [vec![StreamStep::Send(fleet::host_reached()), StreamStep::Send(fleet::lines())]].into(),
         ..Script::default()
     }
 }
@@ -192,9 +192,9 @@ fn examples() -> Vec<Example> {
 
 fn gate_examples() -> [Example; 7] {
     let status = crate::gates::status(&["gate_approval!"]);
-    let picture = StreamStep::Send(watch_response::Item::Picture(status.clone()));
+    let snapshot = StreamStep::Send(watch_response::Item::Picture(status.clone()));
     let gated = |arguments| {
-        let watches = [vec![picture.clone(); 2]].into();
+        let watches = [vec![snapshot.clone(); 2]].into();
         example(arguments, arguments, Script { status: Some(Ok(status.clone())), watches, ..script() })
     };
     [
@@ -248,7 +248,8 @@ async fn documented_json_output_is_current() {
     let policy = dir.path().join("policy.toml");
     fs::write(&policy, "max_unavailable = 2\n").unwrap();
     let backup = dir.path().join("fleet.backup").display().to_string();
-    let substitute = |word: &str| word.replace("POLICY", policy.to_str().unwrap()).replace("BACKUP", &backup);
+    let substitute =
+        |argument: &str| argument.replace("POLICY", policy.to_str().unwrap()).replace("BACKUP", &backup);
     let mut page = fs::read_to_string(PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(PAGE)).unwrap();
     let mut golden = String::new();
     let known: Vec<&str> = examples().iter().map(|example| example.heading).collect();
@@ -258,9 +259,9 @@ async fn documented_json_output_is_current() {
     for Example { heading, arguments, code, script } in examples() {
         let agent = FakeAgent::start(script).await;
         let input: Vec<String> =
-            arguments.split(' ').map(|word| substitute(&word.replace('_', " "))).collect();
+            arguments.split(' ').map(|argument| substitute(&argument.replace('_', " "))).collect();
         let input: Vec<&str> = input.iter().map(String::as_str).chain(["--output", "json"]).collect();
-        let output = finished(start(&[&agent], &input)).await;
+        let output = wait_for_exit(start(&[&agent], &input)).await;
         assert_eq!(output.code, Some(code), "{heading}: {}{}", output.out, output.err);
         // Make the output independent of the working directory.
         let cwd = fs::canonicalize(".").unwrap().display().to_string();
@@ -268,6 +269,6 @@ async fn documented_json_output_is_current() {
         golden += &format!("$ {arguments}\n= {code}\n{out}");
         page = replace_example(&page, heading, &format_example(&out));
     }
-    check(GOLDEN, &golden);
-    check(PAGE, &page);
+    assert_file(GOLDEN, &golden);
+    assert_file(PAGE, &page);
 }

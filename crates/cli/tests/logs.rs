@@ -10,7 +10,8 @@ use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use crate::support::{Output, fleet, run, start};
 
-/// Runs `logs` against an agent that has an exact, an estimated and an untimed line.
+/// Runs `logs` against an agent with three log lines, whose timestamps are exact, estimated and missing. Returns the
+/// command's output and the request that the agent received.
 async fn logs(arguments: &[&str]) -> (Output, Option<LogsRequest>) {
     let Item::Lines(mut batch) = fleet::lines() else { unreachable!("expected a batch of lines") };
     let line = batch.lines[0].clone();
@@ -19,7 +20,7 @@ async fn logs(arguments: &[&str]) -> (Output, Option<LogsRequest>) {
     let script = Script { logs: [vec![StreamStep::Send(Item::Lines(batch))]].into(), ..Script::default() };
     let agent = FakeAgent::start(script).await;
     let output = run(&[&agent], &[&["logs", "web"], arguments].concat()).await;
-    (output, agent.script().read.first().cloned())
+    (output, agent.script().logs_requests.first().cloned())
 }
 
 #[tokio::test]
@@ -34,7 +35,7 @@ async fn a_pipe_gets_the_time_column_only_on_request() {
 }
 
 #[tokio::test]
-async fn a_pipe_is_merged_by_time_only_on_request() {
+async fn piped_logs_are_merged_by_time_only_on_request() {
     for (arguments, merges) in
         [(&[][..], false), (&["--output", "json"], false), (&["-t"], true), (&["--since", "1h"], true)]
     {
@@ -87,7 +88,7 @@ async fn json_names_the_hosts_that_could_not_filter() {
     );
 }
 
-/// One batch, in which each line's time is also its position.
+/// A batch of log lines from `(timestamp, text)` pairs. Each timestamp also serves as the line's position in the log.
 fn batch(lines: &[(u64, &str)]) -> StreamStep<Item> {
     let Item::Lines(batch) = fleet::lines() else { unreachable!("expected a batch of lines") };
     let line = |&(at, text): &(u64, &str)| LogLine {
@@ -115,7 +116,7 @@ async fn grep_matches_the_text_and_searches_all_kept_lines() {
         let output = run(&[&agent], &[&["logs", "web"], arguments].concat()).await;
         assert_eq!((output.code, &*texts(&output.out)), (Some(0), expected));
         assert_eq!(output.err.contains("no log lines of web match"), expected.is_empty());
-        assert_eq!(agent.script().read[0].tail_lines, tail_lines);
+        assert_eq!(agent.script().logs_requests[0].tail_lines, tail_lines);
     }
     let (output, received) = logs(&["--grep", "main("]).await;
     assert_eq!((output.code, received), (Some(64), None));
@@ -156,5 +157,7 @@ async fn quiet_service_does_not_delay_other_logs() {
         let line = line.expect("timed out waiting for a line").unwrap().expect("unexpected end of output");
         assert!(line.ends_with(expected), "{line}");
     }
-    assert!(agent.script().read[2..].iter().all(|request| request.follow && !request.after.is_empty()));
+    assert!(
+        agent.script().logs_requests[2..].iter().all(|request| request.follow && !request.after.is_empty())
+    );
 }

@@ -2,6 +2,7 @@
 
 mod archives;
 mod channel;
+mod closed_pipes;
 mod databases;
 mod fleets;
 mod follow;
@@ -15,7 +16,6 @@ mod logs;
 mod new_keys;
 mod operating;
 mod policy;
-mod readers;
 mod rollback;
 mod screens;
 mod support;

@@ -9,9 +9,9 @@ use api::{
 use model::fleet::Refusal;
 
 use crate::support::{
-    command, ended, fleet,
+    command, fleet,
     operators::{agent, agent_with_statuses, assert_contains, operations},
-    run,
+    run, wait_for_exit,
 };
 
 fn by(reason: &str) -> Option<v1::Operator> {
@@ -49,10 +49,10 @@ async fn unnamed_caller_is_recorded_by_uid() {
 #[tokio::test]
 async fn abort_prints_rollback_and_watch_hint() {
     let mut after = fleet::status();
-    let back = after.services[0].active.as_mut().unwrap();
-    (back.id, back.kind, back.rollback_of) = (50, RolloutKind::RollbackOf.into(), Some(42));
-    back.aborted = true;
-    back.target = Some(fleet::release("dir-1111"));
+    let rollback = after.services[0].active.as_mut().unwrap();
+    (rollback.id, rollback.kind, rollback.rollback_of) = (50, RolloutKind::RollbackOf.into(), Some(42));
+    rollback.aborted = true;
+    rollback.target = Some(fleet::release("dir-1111"));
     let agent = agent_with_statuses(vec![fleet::status(), after]).await;
     let output = run(&[&agent], &["abort", "--service", "web"]).await;
     assert_eq!(output.code, Some(0), "{}", output.err);
@@ -95,10 +95,10 @@ async fn overrides_require_reason_and_confirmation() {
         for expected in ["make sure that", "--yes", "next: "] {
             assert!(output.err.contains(expected), "{arguments:?}: no {expected:?} in {}", output.err);
         }
-        assert!(agent.script().operated.is_empty(), "{arguments:?} still sent a request");
+        assert!(agent.script().operator_requests.is_empty(), "{arguments:?} still sent a request");
         let output = run(&[&agent], &[arguments, &["--reason", "it burned", "--yes"]].concat()).await;
         assert_eq!(output.code, Some(0), "{arguments:?}: {}", output.err);
-        assert_eq!(agent.script().operated.len(), 1, "{arguments:?}");
+        assert_eq!(agent.script().operator_requests.len(), 1, "{arguments:?}");
         assert!(output.err.contains("make sure that"), "--yes should still warn: {}", output.err);
     }
 }
@@ -140,11 +140,11 @@ async fn free_or_unknown_lock_is_not_broken() {
     let output = run(&[&agent], &arguments).await;
     assert_eq!(output.code, Some(5), "{}{}", output.out, output.err);
     assert!(output.err.contains("h1 holds no slot") && output.err.contains("locks list"), "{}", output.err);
-    assert!(agent.script().operated.is_empty());
+    assert!(agent.script().operator_requests.is_empty());
     agent.script().status = None;
     let output = run(&[&agent], &arguments).await;
     assert_eq!(output.code, Some(69), "{}{}", output.out, output.err);
-    assert!(agent.script().operated.is_empty(), "the lock was broken without being shown");
+    assert!(agent.script().operator_requests.is_empty(), "the lock was broken without being shown");
 }
 
 #[tokio::test]
@@ -237,8 +237,9 @@ async fn stale_data_is_marked_and_exits_69() {
     let why = fleet::without_h2("no leader answers; no answer from h2");
     let (stale, stale_reason, missing) = Stale::fields(Some(why.clone()));
     let reason = stale_reason.clone();
-    let gone = missing.clone();
-    let history = HistoryResponse { stale, stale_reason: reason, missing: gone, ..fleet::history() };
+    let missing_voters = missing.clone();
+    let history =
+        HistoryResponse { stale, stale_reason: reason, missing: missing_voters, ..fleet::history() };
     let cluster = ClusterShowResponse { stale, stale_reason, missing, ..fleet::cluster() };
     let script = || Script {
         status: Some(Ok(fleet::stale(fleet::status(), why.clone()))),
@@ -246,7 +247,7 @@ async fn stale_data_is_marked_and_exits_69() {
         cluster: Some(Ok(cluster.clone())),
         ..Script::default()
     };
-    let verbs: [&[&str]; 8] = [
+    let commands: [&[&str]; 8] = [
         &["status"],
         &["history", "--service", "web"],
         &["locks", "list"],
@@ -256,7 +257,7 @@ async fn stale_data_is_marked_and_exits_69() {
         &["policy", "show"],
         &["cluster", "show"],
     ];
-    for arguments in verbs {
+    for arguments in commands {
         let output = run(&[&FakeAgent::start(script()).await], arguments).await;
         assert_eq!(output.code, Some(69), "{arguments:?}: {}{}", output.out, output.err);
         assert_contains(&output, &["STALE", "no answer from h2"]);
@@ -299,8 +300,12 @@ async fn status_lists_holds_once_and_actionable_first() {
     let output = run(&[&agent_with_statuses(vec![status]).await], &["status"]).await;
     assert_contains(&output, &["h1 fetches the release; also h3, h4"]);
     assert_eq!(output.out.matches("fetches the release").count(), 1, "{}", output.out);
-    let at = |expected: &str| output.out.find(expected).unwrap();
-    assert!(at("h2 is unreachable and holds a slot") < at("fetches the release"), "{}", output.out);
+    let position = |expected: &str| output.out.find(expected).unwrap();
+    assert!(
+        position("h2 is unreachable and holds a slot") < position("fetches the release"),
+        "{}",
+        output.out
+    );
     assert_contains(&output, &["by ci: merge 12", "drained by ann: new disk", "excluded by ann: broken fan"]);
 }
 
@@ -308,20 +313,22 @@ async fn status_lists_holds_once_and_actionable_first() {
 async fn every_command_has_completions_and_man_page() {
     let dead_address = "127.0.0.1:1".to_owned();
     for shell in ["bash", "zsh", "fish"] {
-        let output =
-            ended(command(std::slice::from_ref(&dead_address), &["completions", shell]).spawn().unwrap())
-                .await;
+        let output = wait_for_exit(
+            command(std::slice::from_ref(&dead_address), &["completions", shell]).spawn().unwrap(),
+        )
+        .await;
         assert_eq!(output.code, Some(0), "{}", output.err);
         assert_contains(&output, &["quarantine", "canary"]);
     }
     let dir = tempfile::tempdir().unwrap();
     let pages = dir.path().join("man1");
     let arguments = ["man", "--dir", pages.to_str().unwrap()];
-    let output = ended(command(std::slice::from_ref(&dead_address), &arguments).spawn().unwrap()).await;
+    let output =
+        wait_for_exit(command(std::slice::from_ref(&dead_address), &arguments).spawn().unwrap()).await;
     assert_eq!(output.code, Some(0), "{}", output.err);
     for page in ["deployinator.1", "deployinator-push.1", "deployinator-hosts-drain.1"] {
         assert!(pages.join(page).exists(), "{page} is missing");
     }
-    let output = ended(command(&[dead_address], &["man"]).spawn().unwrap()).await;
+    let output = wait_for_exit(command(&[dead_address], &["man"]).spawn().unwrap()).await;
     assert_contains(&output, &[".TH deployinator"]);
 }

@@ -9,13 +9,13 @@ use tokio::{io::AsyncWriteExt as _, process::Command};
 use crate::{
     gates,
     support::{
-        Output, ended,
+        Output,
         operators::{agent_with_statuses, assert_contains, operations},
-        run,
+        run, wait_for_exit,
     },
 };
 
-/// An agent whose service has the gate `review` and two alarms, and a file with this text.
+/// Returns an agent whose service has the gate `review` and two alarms, and a policy file that contains `text`.
 async fn gated_agent_and_file(text: &str) -> (FakeAgent, NamedTempFile) {
     let file = NamedTempFile::new().unwrap();
     std::fs::write(&file, text).unwrap();
@@ -39,7 +39,7 @@ async fn on_terminal(agent: &FakeAgent, arguments: &str, input: &str) -> Option<
     };
     let mut stdin = child.stdin.take().unwrap();
     stdin.write_all(input.as_bytes()).await.unwrap();
-    Some(ended(child).await)
+    Some(wait_for_exit(child).await)
 }
 
 #[tokio::test]

@@ -76,10 +76,11 @@ async fn fleet_rollback_is_used_only_if_target_matches() {
 
 #[tokio::test]
 async fn running_rollback_is_not_requested_again() {
-    let back = || Rollout { target: Some(fleet::release("dir-0000")), ..fleet::rollout() };
-    let manual = Rollout { kind: RolloutKind::Rollback.into(), ..back() };
-    let automatic = Rollout { kind: RolloutKind::RollbackOf.into(), rollback_of: Some(41), ..back() };
-    let by_push = Rollout { by: fleet::by("ann", "roll back to dir-0000"), ..back() };
+    let to_earlier_release = || Rollout { target: Some(fleet::release("dir-0000")), ..fleet::rollout() };
+    let manual = Rollout { kind: RolloutKind::Rollback.into(), ..to_earlier_release() };
+    let automatic =
+        Rollout { kind: RolloutKind::RollbackOf.into(), rollback_of: Some(41), ..to_earlier_release() };
+    let by_push = Rollout { by: fleet::by("ann", "roll back to dir-0000"), ..to_earlier_release() };
     for active in [manual, automatic, by_push] {
         let agent = agent(Some(active)).await;
         let output = rollback(&agent, &[]).await;
@@ -105,13 +106,13 @@ async fn rollback_warns_about_queued_rollout() {
     assert_contains(&output, &["then r43 moves it to dir-2222", "`deployinator rollback web --to dir-0000`"]);
 }
 
-/// An agent that rejects release ids, as 0.1.0 does, and resolves the source of dir-0000 to `found`.
-async fn legacy_agent(found: &str) -> FakeAgent {
+/// An agent that rejects release ids, as 0.1.0 does, and resolves the source of dir-0000 to `resolved`.
+async fn legacy_agent(resolved: &str) -> FakeAgent {
     let agent = agent(Some(fleet::rollout())).await;
     let refused = "dir-0000: must be the absolute path of a directory";
     let refused = refusal::rejected(refused, Some("push a directory"));
     let mut preview = fleet::preview();
-    preview.release = Some(fleet::release(found));
+    preview.release = Some(fleet::release(resolved));
     {
         let mut script = agent.script();
         (script.push, script.preview) = (Some(Err(refused)), Some(Ok(preview)));

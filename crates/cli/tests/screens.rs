@@ -7,13 +7,13 @@ use api::{
     fake::{FakeAgent, Script},
     v1::{self, Availability, HostStatus, Quarantine, ServiceStatus, StatusResponse},
 };
-use model::planner::{Hold, Why};
+use model::planner::{Hold, HoldReason};
 use tokio::process::Command;
 
 use crate::support::{
-    ended, fleet,
+    fleet,
     operators::{agent_with_statuses, assert_contains, operations},
-    run,
+    run, wait_for_exit,
 };
 
 /// Full ids and their short forms.
@@ -32,10 +32,10 @@ async fn on_terminal(agent: &FakeAgent, arguments: &[&str]) -> String {
     script.env("PROGRAM", env!("CARGO_BIN_EXE_deployinator")).env("NO_COLOR", "1");
     script.env("DEPLOYINATOR_AGENTS", agent.address().to_string());
     script.stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true);
-    ended(script.spawn().expect("failed to start `script`")).await.out.replace('\r', "")
+    wait_for_exit(script.spawn().expect("failed to start `script`")).await.out.replace('\r', "")
 }
 
-fn hold(why: Why) -> v1::Hold {
+fn hold(why: HoldReason) -> v1::Hold {
     let hold = Hold {
         service: "web".parse().unwrap(),
         rollout: None,
@@ -47,7 +47,7 @@ fn hold(why: Why) -> v1::Hold {
     v1::Hold {
         name: hold.why.name().into(),
         text: hold.why.to_string(),
-        ends_when: api::advised(&hold.ends_when()),
+        ends_when: api::render_advice(&hold.ends_when()),
         host: hold.why.host().map(ToString::to_string),
         ..v1::Hold::default()
     }
@@ -61,12 +61,12 @@ fn unhealthy_status(release: &str) -> StatusResponse {
     service.migrations[1].release = release.into();
     service.hosts[0].trouble = format!("{release} is not staged");
     service.holds = vec![
-        hold(Why::Halted {
+        hold(HoldReason::Halted {
             reason: "failed on h1".into(),
             quarantined: Some(release.parse().unwrap()),
             may_retry: false,
         }),
-        hold(Why::HostSilent { host: "h2".parse().unwrap(), holds_slot: true }),
+        hold(HoldReason::HostSilent { host: "h2".parse().unwrap(), holds_slot: true }),
     ];
     status
 }
@@ -153,7 +153,7 @@ async fn a_printed_id_is_accepted() {
 async fn logs_accept_short_id_of_pruned_release() {
     let agent = FakeAgent::start(Script { logs: [vec![]].into(), ..Script::default() }).await;
     run(&[&agent], &["logs", "web", "--release", NIX.1]).await;
-    let sent = agent.script().read[0].release.clone().unwrap();
+    let sent = agent.script().logs_requests[0].release.clone().unwrap();
     assert!(!sent.is_empty() && NIX.0.starts_with(&sent), "{sent}");
 }
 

@@ -1,4 +1,4 @@
-//! `system`, and how other commands display the system.
+//! The `system` commands, and how other commands display rollouts of the operating system.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -33,12 +33,13 @@ pub(crate) fn status() -> StatusResponse {
         silent_ms: Some(20_000),
         ..host("h2", PartState::Changing)
     };
-    let held = HostStatus { change: Some(Change { for_system: true, ..change }), system: None, ..h2.clone() };
+    let rebooting =
+        HostStatus { change: Some(Change { for_system: true, ..change }), system: None, ..h2.clone() };
     let serving = HostStatus { system: None, ..host("h1", PartState::Unspecified) };
     let web = ServiceStatus {
         service: "web".into(),
-        completed: held.current.clone(),
-        hosts: vec![serving, held],
+        completed: rebooting.current.clone(),
+        hosts: vec![serving, rebooting],
         ..Default::default()
     };
     let system = ServiceStatus {
@@ -104,14 +105,14 @@ async fn a_damaged_or_lost_host_fails_the_check() {
 async fn wait_survives_lockout_and_shows_failure() {
     let agent = agent(vec![StreamStep::Fail(None)]).await;
     agent.script().status = Some(Ok(status()));
-    agent.script().no_watch = Some(api::refusal::unauthenticated("unknown caller".to_owned(), "log in"));
+    agent.script().watch_error = Some(api::refusal::unauthenticated("unknown caller".to_owned(), "log in"));
     let child = start(&[&agent], &["system", "reboot", "--if-needed", "--wait"]);
-    wait_until(|| agent.script().watched.len() >= 3).await;
+    wait_until(|| agent.script().watch_requests.len() >= 3).await;
     agent.script().watches.push_back(vec![send_end(Outcome::RolledBack)]);
-    let output = crate::support::ended(child).await;
+    let output = crate::support::wait_for_exit(child).await;
     assert_contains(&output, &["h1 failed while confirming", "line 40"]);
     assert_eq!(output.code, Some(1));
-    assert!(matches!(&agent.script().operated[..], [OperatorRequest::Reboot(it)] if it.if_needed));
+    assert!(matches!(&agent.script().operator_requests[..], [OperatorRequest::Reboot(it)] if it.if_needed));
 }
 
 #[tokio::test]
@@ -119,8 +120,8 @@ async fn a_witness_returns_the_nonce_over_a_new_connection() {
     let agent = agent(vec![StreamStep::KeepOpen]).await;
     agent.script().status = Some(Ok(status()));
     let _child = start(&[&agent], &["system", "reboot", "--witness"]);
-    wait_until(|| agent.script().operated.len() >= 4).await;
-    let calls = agent.script().operated.clone();
+    wait_until(|| agent.script().operator_requests.len() >= 4).await;
+    let calls = agent.script().operator_requests.clone();
     let [
         OperatorRequest::Witness(_, first),
         OperatorRequest::Reboot(_),
@@ -161,7 +162,7 @@ async fn a_lagging_level_is_explained_and_can_be_raised() {
     assert_contains(&run(&[&agent], &["cluster", "show"]).await, &["notice: WHY"]);
     assert_eq!(run(&[&agent], &raise).await.code, Some(0));
     assert!(matches!(
-        &agent.script().operated[..],
+        &agent.script().operator_requests[..],
         [OperatorRequest::Operation(api::Operation::RaiseLevel(_))]
     ));
 }

@@ -14,7 +14,9 @@ use model::{
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
-use crate::support::{agent, command, end, ended, event, failure, fleet, run, send_end, start, wave, waves};
+use crate::support::{
+    agent, command, end, event, failure, fleet, run, send_end, start, wait_for_exit, wave, waves,
+};
 
 const WATCH: [&str; 4] = ["watch", "r7", "--service", "web"];
 
@@ -33,14 +35,14 @@ async fn completed_push_exits_0() {
     assert_eq!(received.source, dir.path().canonicalize().unwrap().to_str().unwrap());
     let by = received.by.unwrap();
     assert_eq!((by.name.as_str(), by.reason.as_str()), ("ada", "as told"));
-    let watched = agent.script().watched[0].clone();
+    let watched = agent.script().watch_requests[0].clone();
     assert_eq!(watched.rollout, Some(7));
     assert_eq!(watched.after, Some(Cursor::end_of(Revision(6))));
 }
 
 #[tokio::test]
 async fn unknown_messages_do_not_end_watch() {
-    let agent = agent(vec![wave(8), StreamStep::Newer, wave(9), send_end(Outcome::Completed)]).await;
+    let agent = agent(vec![wave(8), StreamStep::SendUnknown, wave(9), send_end(Outcome::Completed)]).await;
     let output = run(&[&agent], &WATCH).await;
     assert_eq!((output.code, waves(&output.out)), (Some(0), vec![8, 9]), "{}{}", output.out, output.err);
 }
@@ -128,7 +130,7 @@ async fn ctrl_c_reports_that_rollout_continues() {
     first.expect("timed out waiting for the first line").unwrap();
     let pid = rustix::process::Pid::from_raw(child.id().unwrap().try_into().unwrap()).unwrap();
     rustix::process::kill_process(pid, rustix::process::Signal::INT).unwrap();
-    let output = ended(child).await;
+    let output = wait_for_exit(child).await;
     assert_eq!(output.code, Some(130), "{}", output.err);
     assert!(output.err.contains("the rollout continues"), "{}", output.err);
 }
@@ -177,7 +179,7 @@ async fn unreachable_fleet_fails_within_five_seconds() {
     let dir = tempfile::tempdir().unwrap();
     let began = Instant::now();
     let push = ["push", dir.path().to_str().unwrap(), "--service", "web", "--wait"];
-    let output = ended(command(std::slice::from_ref(&dead_address), &push).spawn().unwrap()).await;
+    let output = wait_for_exit(command(std::slice::from_ref(&dead_address), &push).spawn().unwrap()).await;
     assert_eq!(output.code, Some(69), "{}", output.err);
     assert!(began.elapsed() < Duration::from_secs(5), "deadline has elapsed: took {:?}", began.elapsed());
     assert!(output.err.contains(&dead_address) && output.err.contains("next: "), "{}", output.err);
@@ -228,7 +230,7 @@ async fn usage_error_exits_64_without_requests() {
         let output = run(&[&agent], arguments).await;
         assert_eq!(output.code, Some(64), "{arguments:?}: {}", output.err);
     }
-    assert!(agent.script().pushed.is_empty() && agent.script().watched.is_empty());
+    assert!(agent.script().pushed.is_empty() && agent.script().watch_requests.is_empty());
 }
 
 #[tokio::test]
@@ -244,14 +246,14 @@ async fn event_stream_fails_over_to_next_agent() {
     let output = run(&[&first, &second], &["events", "--after", "7.0"]).await;
     assert_eq!(output.code, Some(0), "{}", output.err);
     assert_eq!(waves(&output.out), [8, 9]);
-    assert_eq!(first.script().followed[0].after, Some(Cursor { revision: 7, index: 0 }));
+    assert_eq!(first.script().events_requests[0].after, Some(Cursor { revision: 7, index: 0 }));
 }
 
 /// A status in which r7 is in the given phase, after its canary wave has soaked.
-fn past_canary(word: RolloutWord) -> StreamStep<Item> {
-    let mut picture = fleet::status();
-    picture.services[0].active = Some(Rollout { id: 7, phase: fleet::in_phase(word), ..fleet::rollout() });
-    StreamStep::Send(Item::Picture(picture))
+fn past_canary(phase: RolloutWord) -> StreamStep<Item> {
+    let mut snapshot = fleet::status();
+    snapshot.services[0].active = Some(Rollout { id: 7, phase: fleet::in_phase(phase), ..fleet::rollout() });
+    StreamStep::Send(Item::Picture(snapshot))
 }
 
 fn canary_soaked() -> StreamStep<Item> {
@@ -300,21 +302,22 @@ async fn until_canary_keeps_finished_or_halted_exit_code() {
 async fn watch_without_id_includes_rolled_back_rollout() {
     let kind = RolloutKind::RollbackOf.into();
     let rollback_of = Some(7);
-    let mut picture = fleet::status();
-    picture.services[0].active = Some(Rollout { id: 9, kind, rollback_of, ..fleet::rollout() });
-    let picture = StreamStep::Send(Item::Picture(picture));
-    let first = agent(vec![picture, StreamStep::Fail(None)]).await;
+    let mut snapshot = fleet::status();
+    snapshot.services[0].active = Some(Rollout { id: 9, kind, rollback_of, ..fleet::rollout() });
+    let snapshot = StreamStep::Send(Item::Picture(snapshot));
+    let first = agent(vec![snapshot, StreamStep::Fail(None)]).await;
     let second = agent(vec![send_end(Outcome::RolledBack)]).await;
     let output = run(&[&first, &second], &["watch", "--service", "web"]).await;
     assert_eq!(output.code, Some(1), "{}{}", output.out, output.err);
-    let received: Vec<_> = [&first, &second].iter().map(|agent| agent.script().watched[0].rollout).collect();
+    let received: Vec<_> =
+        [&first, &second].iter().map(|agent| agent.script().watch_requests[0].rollout).collect();
     assert_eq!(received, [None, Some(7)], "the watch should follow r7, not its rollback");
 }
 
 #[tokio::test]
 async fn timeout_without_quorum_reports_no_quorum() {
-    let picture = fleet::stale(fleet::status(), fleet::without_h2("no answer from h2"));
-    let agent = agent(vec![StreamStep::Send(Item::Picture(picture)), StreamStep::KeepOpen]).await;
+    let snapshot = fleet::stale(fleet::status(), fleet::without_h2("no answer from h2"));
+    let agent = agent(vec![StreamStep::Send(Item::Picture(snapshot)), StreamStep::KeepOpen]).await;
     let output = run(&[&agent], &["watch", "r42", "--service", "web", "--timeout", "1s"]).await;
     assert_eq!(output.code, Some(69), "{}{}", output.out, output.err);
     assert!(output.out.contains("no answer from h2"), "{}", output.out);
@@ -323,11 +326,11 @@ async fn timeout_without_quorum_reports_no_quorum() {
 
 #[tokio::test]
 async fn timeout_without_any_response_exits_69() {
-    // Accepts connections but never responds, like the kernel of a hung agent.
+    // Like a hung agent: the kernel accepts connections, but nothing responds.
     let unresponsive = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = unresponsive.local_addr().unwrap().to_string();
     let watch = [&WATCH[..], &["--timeout", "500ms"]].concat();
-    let output = ended(command(std::slice::from_ref(&address), &watch).spawn().unwrap()).await;
+    let output = wait_for_exit(command(std::slice::from_ref(&address), &watch).spawn().unwrap()).await;
     assert_eq!(output.code, Some(69), "{}{}", output.out, output.err);
     assert!(output.err.contains("no agent has answered"), "{}", output.err);
     drop(unresponsive);

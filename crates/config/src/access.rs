@@ -57,8 +57,8 @@ fn header_file(mut section: Section<'_>, refuses_plaintext: bool) -> Option<Head
             _ => Err("must be a URL with a path and no query, such as \"https://files.example.com/web/\"".into()),
         }
     });
-    let (url, file) =
-        (url.required(section.sink()), section.read("file", absolute_path).required(section.sink()));
+    let url = url.required(section.sink());
+    let file = section.read("file", absolute_path).required(section.sink());
     section.finish(|_| None);
     Some(HeaderFile { url: url?, file: file? })
 }
@@ -74,8 +74,8 @@ pub(crate) fn sources(value: &Value) -> Result<Vec<String>, String> {
         (source.starts_with('/') || is_address) && !source.contains(['?', '#']) && !source.contains("..")
     };
     match sources.iter().find(|source| !is_prefix(source) && *source != crate::UPLOAD_SOURCE) {
-        Some(wrong) => Err(format!(
-            "{wrong:?} must be \"upload\", an absolute directory, or an s3://, https:// or http:// address, without `..` or a query"
+        Some(invalid) => Err(format!(
+            "{invalid:?} must be \"upload\", an absolute directory, or an s3://, https:// or http:// address, without `..` or a query"
         )),
         None if sources.is_empty() => Err("must not be empty; omit it to allow all sources".into()),
         None => Ok(sources),

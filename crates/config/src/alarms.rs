@@ -65,23 +65,23 @@ impl Alarms {
         let refusal = |cause: &str, fix: &str| {
             format!("{cause}; {fix} in every host's configuration, and reload the agents")
         };
-        let listed = |url: &str, shown: &str| {
+        let check_allowed = |url: &str, display_url: &str| {
             let is_listed = self.allow.iter().any(|prefix| is_below(url, prefix));
             is_listed
                 .then_some(())
-                .ok_or_else(|| refusal(&format!("{shown} is not in alarms.allow"), "add it"))
+                .ok_or_else(|| refusal(&format!("{display_url} is not in alarms.allow"), "add it"))
         };
         match source {
             AlarmSource::Prometheus { url, query } => {
                 check_base_url(url).map_err(|problem| format!("prometheus {problem}"))?;
                 let base = url.trim_end_matches('/');
                 let endpoint = format!("{}{QUERY_PATH}", base.strip_suffix(QUERY_PATH).unwrap_or(base));
-                listed(&endpoint, url)?;
+                check_allowed(&endpoint, url)?;
                 Ok(AllowedSource::Prometheus { endpoint, query })
             }
             AlarmSource::Url { url } => {
                 check_url(url).map_err(|problem| format!("url {problem}"))?;
-                listed(url, url.split('?').next().unwrap_or(url))?;
+                check_allowed(url, url.split('?').next().unwrap_or(url))?;
                 Ok(AllowedSource::Url(url))
             }
             AlarmSource::CloudWatch { arn } if self.cloudwatch => {

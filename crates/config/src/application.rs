@@ -31,7 +31,7 @@ use crate::{
 
 const FILE: &str = "deployinator.toml";
 const TASKS: [&str; 2] = ["migrate", "contract"];
-/// Keys that grant rights, or that describe a host's surroundings.
+/// Keys that only a host may set, because they grant rights or describe the host's infrastructure.
 const HOST_KEYS: [&str; 22] = [
     "user",
     "group",
@@ -56,10 +56,10 @@ const HOST_KEYS: [&str; 22] = [
     "after_limit",
     "log_limit_bytes",
 ];
-/// The agent opens a held socket as root, so a release must not choose a privileged port.
+/// The lowest port that a release may choose. With socket activation, the agent opens the socket as root.
 pub const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
 const MAX_SOAK: Duration = Duration::from_secs(3600);
-/// The fleet stores the definition with every host's current release.
+/// The size limit of a definition. It is small because the fleet stores a copy with every host's current release.
 const MAX_RECORD_BYTES: usize = 8 << 10;
 
 /// The commands that change the database.
@@ -72,6 +72,8 @@ pub struct Tasks {
 }
 
 impl Tasks {
+    /// Parses the tasks that the fleet has recorded for a release.
+    ///
     /// # Errors
     /// The fleet's record of the release is invalid.
     pub fn of(release: &model::Release) -> Result<Self, String> {
@@ -88,12 +90,13 @@ pub struct Application {
     pub tasks: Tasks,
     /// In the order of `record.services`.
     pub services: Vec<Definition>,
-    /// The same, as the fleet stores it.
+    /// The tasks and services in the form that the fleet stores.
     pub record: record::Definition,
 }
 
 impl Application {
-    /// Whether a file opts in. Release 0.3.0 ignored unknown keys, so any other file keeps its meaning.
+    /// Whether the file opts in to defining services, with `version = 1` and a `[service.NAME]` table. Version 0.3.0
+    /// ignored unknown keys, so any other file must keep the meaning that it had then.
     #[must_use]
     pub fn is_defined_in(document: &Table) -> bool {
         let services = document.get("service").and_then(Value::as_table);
@@ -106,7 +109,8 @@ impl Application {
     /// # Errors
     /// All problems, in the order of their lines.
     pub fn read(document: &Table, text: &str) -> Result<Self, Vec<Problem>> {
-        let (sink, lines) = (Sink::default(), lines_of_keys(text));
+        let sink = Sink::default();
+        let lines = lines_of_keys(text);
         let mut root = Section::root(Node::new(&FILE.into(), Value::Table(document.clone())), &sink);
         root.read("version", |_| Ok(()));
         for key in ["schema", "environment"] {
@@ -147,7 +151,7 @@ impl Application {
             fallback: None,
             jobs: jobs::read(&mut root, &names, &lines),
         };
-        if MAX_RECORD_BYTES < size(&record) {
+        if size(&record) > MAX_RECORD_BYTES {
             root.report_key(
                 "service",
                 format!("the definitions exceed {MAX_RECORD_BYTES} bytes; move long commands into scripts"),
@@ -161,8 +165,8 @@ impl Application {
         sink.into_result(application).map_err(|problems| with_lines(problems, &lines))
     }
 
-    /// Whether the fleet's record says the same as this file. Values are compared, because their text may differ between
-    /// versions of the agent.
+    /// Whether the fleet's record has the same definition as this file. Compares parsed values, because different
+    /// versions of the agent may format them differently.
     #[must_use]
     pub fn matches(&self, record: &record::Definition) -> bool {
         let is_same =
@@ -179,7 +183,7 @@ impl Application {
     }
 }
 
-/// Parses recorded keys with the reader of their table.
+/// Parses the key-value pairs that the fleet has recorded, with `read`, the parser of the table that they came from.
 pub(crate) fn read_keys<'k, T>(
     keys: impl Iterator<Item = (&'k String, &'k String)>,
     read: fn(&mut Section<'_>) -> Option<T>,
@@ -233,7 +237,7 @@ pub(crate) fn service(section: &mut Section<'_>) -> Option<Definition> {
         limits: limits?,
         // The API carries milliseconds.
         soak: Duration::from_millis(soak?.as_millis() as u64),
-        // Such a folder would carry changes from one start to the next.
+        // A container gets fresh files at each start, but a `writable` folder would keep changes across starts.
         writable: if container { Vec::new() } else { writable },
         persistent,
         assets: assets?,
@@ -245,7 +249,7 @@ pub(crate) fn service(section: &mut Section<'_>) -> Option<Definition> {
     Some(definition)
 }
 
-/// Returns whether the table is present, and its `unused_ports`.
+/// Returns whether the `container` table is present, and its `unused_ports`.
 fn container(section: &mut Section<'_>) -> Option<(bool, Vec<u16>)> {
     if !section.has_table("container") {
         let refuse = |value: &Value| {
@@ -270,7 +274,7 @@ fn port_list(value: &Value) -> Result<Vec<u16>, String> {
 }
 
 fn defined_command(value: &Value) -> Result<Vec<String>, String> {
-    let Some(program) = value.as_array().and_then(|words| words.first()?.as_str()) else {
+    let Some(program) = value.as_array().and_then(|argv| argv.first()?.as_str()) else {
         return Err(
             "must be a list of strings, the program first, such as [\"bin/rails\", \"server\"]".into()
         );
@@ -319,7 +323,7 @@ fn top_level_key(key: &str) -> Option<String> {
         .then(|| "belongs at the top of the file, before the first table".into())
 }
 
-/// The keys that a host can override one by one. A probe counts as one key.
+/// Flattens a service's table into the keys that a host can override one by one. A probe counts as one key.
 fn service_keys(table: &Table) -> Keys {
     let entries = table.iter().filter(|(key, _)| *key != "environment");
     let flat = entries.flat_map(|(key, value)| match value.as_table().filter(|_| key == "limits") {
@@ -356,7 +360,7 @@ fn lines_of_keys(text: &str) -> BTreeMap<String, usize> {
     lines
 }
 
-/// A missing key gets the line of its table.
+/// Adds line numbers to the problems, and sorts them. A problem about a missing key gets the line of its table.
 fn with_lines(mut problems: Vec<Problem>, lines: &BTreeMap<String, usize>) -> Vec<Problem> {
     for Problem { key, line, .. } in &mut problems {
         let parent = key.rsplit_once('.').map_or("", |(parent, _)| parent);

@@ -42,7 +42,7 @@ pub struct Definition {
     pub writable: Vec<PathBuf>,
     /// Folders that all releases share.
     pub persistent: Vec<PathBuf>,
-    /// A read-only folder of files with hashed names, to which hosts add those of the service's other releases.
+    /// A read-only folder of files with hashed names. Hosts add the assets of the service's other releases to it.
     pub assets: Option<PathBuf>,
 }
 
@@ -57,7 +57,7 @@ impl Definition {
         definition.needs_image().filter(|_| !release.id.is_image()).map_or(Ok(definition), Err)
     }
 
-    /// Why only an image can have this definition.
+    /// Returns an error message if this definition uses a feature that only container images support.
     #[must_use]
     pub fn needs_image(&self) -> Option<String> {
         if self.container {
@@ -76,17 +76,20 @@ impl Definition {
         })
     }
 
+    /// Parses the recorded `keys`, except those that the host sets.
+    ///
     /// # Errors
     /// A key is unknown or invalid.
     pub fn from_keys(keys: &Keys, host_keys: &BTreeSet<String>) -> Result<Self, String> {
         application::read_keys(keys.iter().filter(|(key, _)| !host_keys.contains(*key)), application::service)
     }
 
-    /// The host's `programs`, completed by this definition. `command` stays the host's, because only that is always
-    /// relative to the release.
+    /// The host's `programs`, completed by this definition. The definition's `command` is not merged in, because
+    /// `Programs::command` is always relative to the release, and the definition's need not be.
     #[must_use]
     pub fn programs(&self, programs: &Programs) -> Programs {
-        let (own, defined) = (programs.limits, self.limits);
+        let own = programs.limits;
+        let defined = self.limits;
         Programs {
             stop_signal: self.stop_signal.unwrap_or(programs.stop_signal),
             kill_mode: self.kill_mode.unwrap_or(programs.kill_mode),
@@ -122,28 +125,30 @@ impl Definition {
 }
 
 impl Service {
-    /// These settings, with the [`PLACEMENT_KEYS`] of a definition that omits [`Self::host_keys`].
+    /// Returns these settings with the definition's [`PLACEMENT_KEYS`] applied. The definition must have been parsed
+    /// without the keys in [`Self::host_keys`].
     #[must_use]
-    pub fn placed(&self, definition: &Definition) -> Self {
-        let mut placed = self.clone();
+    pub fn with_placement(&self, definition: &Definition) -> Self {
+        let mut service = self.clone();
         if let Some(port) = definition.port {
-            placed.address.set_port(port);
-            if let Some(Balancer::Aws { groups }) = &mut placed.balancer {
+            service.address.set_port(port);
+            if let Some(Balancer::Aws { groups }) = &mut service.balancer {
                 groups.iter_mut().filter(|group| group.port == 0).for_each(|group| group.port = port);
             }
         }
-        placed.instances = definition.instances.unwrap_or(self.instances);
-        placed.instances_at_once = self.instances_at_once.or(definition.instances_at_once);
-        placed.programs.holds_socket = definition.holds_socket.unwrap_or(self.programs.holds_socket);
-        placed.without_beside_conflicts()
+        service.instances = definition.instances.unwrap_or(self.instances);
+        service.instances_at_once = self.instances_at_once.or(definition.instances_at_once);
+        service.programs.holds_socket = definition.holds_socket.unwrap_or(self.programs.holds_socket);
+        service.without_beside_conflicts()
     }
 
-    /// With `beside_fallback`, `beside` must not keep a service from running.
+    /// If `beside_fallback` is set, resolves conflicts with `beside` so that the service can still run: socket
+    /// activation disables `beside`, and `beside` disables `instances_at_once`.
     pub(crate) fn without_beside_conflicts(mut self) -> Self {
         if self.beside_fallback && self.programs.holds_socket {
             self.beside = None;
         } else if self.beside_fallback && self.beside.is_some() {
-            // An overlap keeps all instances in service anyway.
+            // A blue-green update keeps all instances in service anyway.
             self.instances_at_once = None;
         }
         self
@@ -152,35 +157,39 @@ impl Service {
     /// Why the service cannot run with these settings and this definition, if it cannot.
     #[must_use]
     pub fn conflict(&self, definition: &Definition) -> Option<String> {
-        let placed = self.placed(definition);
+        let service = self.with_placement(definition);
         let probe = self.probe.as_ref().or(definition.probe.as_ref());
-        let users = [
+        let port_users = [
             ("balancer", self.balancer.is_some()),
             ("probe", probe.is_some_and(|probe| !matches!(probe, ProbeSpec::Command { .. }))),
-            ("socket activation", placed.programs.holds_socket),
+            ("socket activation", service.programs.holds_socket),
         ];
-        if let Some((user, _)) = users.into_iter().find(|(_, is_used)| *is_used && placed.port().is_none()) {
-            return Some(format!("its {user} needs a port: set port in deployinator.toml, or on the hosts"));
+        if let Some((feature, _)) =
+            port_users.into_iter().find(|(_, is_used)| *is_used && service.port().is_none())
+        {
+            return Some(format!(
+                "its {feature} needs a port: set port in deployinator.toml, or on the hosts"
+            ));
         }
-        let first_ports = placed.port().into_iter().chain(self.beside);
-        if definition.instances.is_some_and(|count| 1 < count) && first_ports.clone().any(|port| port < 1024)
+        let first_ports = service.port().into_iter().chain(self.beside);
+        if definition.instances.is_some_and(|count| count > 1) && first_ports.clone().any(|port| port < 1024)
         {
             return Some(
                 "its further instances would take ports below 1024: set instances on the hosts".into(),
             );
         }
-        if first_ports.max().is_some_and(|port| port.checked_add(placed.instances - 1).is_none()) {
+        if first_ports.max().is_some_and(|port| port.checked_add(service.instances - 1).is_none()) {
             return Some(format!(
                 "{} instances need ports above 65535: choose a lower port",
-                placed.instances
+                service.instances
             ));
         }
-        if placed.programs.holds_socket && matches!(probe, Some(ProbeSpec::Tcp { .. })) {
+        if service.programs.holds_socket && matches!(probe, Some(ProbeSpec::Tcp { .. })) {
             return Some(
                 "a \"tcp\" probe always passes with socket activation: use another probe.kind".into(),
             );
         }
-        placed.beside.and(beside_conflict(&placed)).map(|why| format!("the host's beside {why}"))
+        service.beside.and(beside_conflict(&service)).map(|why| format!("the host's beside {why}"))
     }
 
     /// The keys of a release's definition that this host sets to other values.

@@ -40,8 +40,8 @@ pub fn load(path: &Path) -> Result<Loaded, Vec<Problem>> {
     let parsed = crate::parse_available(&origin, &sources, problems.is_empty(), Some(&placeholder));
     match parsed {
         Ok((settings, instance_keys)) => Ok(instance::loaded(settings, instance_keys, &origin, sources)),
-        Err(more) => {
-            problems.extend(more);
+        Err(parse_problems) => {
+            problems.extend(parse_problems);
             Err(problems)
         }
     }
@@ -60,14 +60,15 @@ impl Files {
     /// Reads the same files as [`load`], without parsing them.
     #[must_use]
     pub fn read(path: &Path) -> Self {
-        let mut all = Self { origin: path.display().to_string(), sources: Vec::new(), problems: Vec::new() };
-        for file in files(path).map_err(|problem| all.problems.push(problem)).unwrap_or_default() {
+        let mut snapshot =
+            Self { origin: path.display().to_string(), sources: Vec::new(), problems: Vec::new() };
+        for file in files(path).map_err(|problem| snapshot.problems.push(problem)).unwrap_or_default() {
             match read(&file) {
-                Ok(text) => all.sources.push((file.display().to_string(), text)),
-                Err(text) => all.problems.push(file_problem(&file, text)),
+                Ok(text) => snapshot.sources.push((file.display().to_string(), text)),
+                Err(text) => snapshot.problems.push(file_problem(&file, text)),
             }
         }
-        all
+        snapshot
     }
 
     /// Parses the files, given the instance's metadata.
@@ -139,7 +140,7 @@ mod tests {
 
     fn load_settings(path: &Path) -> crate::Settings {
         match load(path).expect("valid configuration") {
-            Loaded::Whole(settings) => *settings,
+            Loaded::Complete(settings) => *settings,
             Loaded::Partial(partial) => panic!("expected complete settings, got {partial:?}"),
         }
     }

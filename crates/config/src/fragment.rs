@@ -100,7 +100,8 @@ const HOSTS_LIMIT: usize = 10_000;
 
 /// Reads all known keys, and reports unknown ones.
 pub(crate) fn read(mut root: Section<'_>) -> Fragment {
-    let (agent, cluster) = (agent(root.section("agent")), cluster(root.section("cluster")));
+    let agent = agent(root.section("agent"));
+    let cluster = cluster(root.section("cluster"));
     let transport = transport(root.section("transport"));
     let is_insecure = transport.insecure.present().is_some_and(|(insecure, _)| *insecure);
     let inventory = inventory::read(root.section("inventory"));
@@ -167,9 +168,9 @@ fn transport(mut section: Section<'_>) -> TransportFragment {
 }
 
 fn tls(value: &Value) -> Result<Tls, String> {
-    let ways = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
-    let (aws, folders): (Vec<_>, Vec<_>) = ways.iter().partition(|way| way.as_str() == Some("aws"));
-    if ways.is_empty() || 1 < aws.len().max(folders.len()) {
+    let methods = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
+    let (aws, folders): (Vec<_>, Vec<_>) = methods.iter().partition(|method| method.as_str() == Some("aws"));
+    if methods.is_empty() || aws.len().max(folders.len()) > 1 {
         return Err("must be a folder, \"aws\", or a list of both".into());
     }
     let folder = folders.first().map(|folder| absolute_path(folder)).transpose();
@@ -215,9 +216,9 @@ fn public_keys(value: &Value) -> Result<Vec<String>, String> {
 /// Whether `key` is a name, a colon and 32 base64-encoded bytes.
 fn is_public_key(key: &str) -> bool {
     let Some((name, bytes)) = key.split_once(':') else { return false };
-    let named = !name.is_empty() && !name.contains(char::is_whitespace);
-    let is_letter = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'+' || byte == b'/';
-    named && bytes.len() == 44 && bytes.strip_suffix('=').is_some_and(|bytes| bytes.bytes().all(is_letter))
+    let has_name = !name.is_empty() && !name.contains(char::is_whitespace);
+    let is_base64 = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'+' || byte == b'/';
+    has_name && bytes.len() == 44 && bytes.strip_suffix('=').is_some_and(|bytes| bytes.bytes().all(is_base64))
 }
 
 fn timers(mut section: Section<'_>) -> TimersFragment {

@@ -29,7 +29,7 @@ impl Instance {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Loaded {
     /// The files are sufficient.
-    Whole(Box<Settings>),
+    Complete(Box<Settings>),
     /// Some keys must come from instance metadata.
     Partial(Partial),
 }
@@ -50,7 +50,7 @@ impl Partial {
     ///
     /// # Errors
     /// Fails if the metadata conflicts with the files, such as a non-loopback address without TLS.
-    pub fn with(&self, instance: &Instance) -> Result<Settings, Vec<Problem>> {
+    pub fn complete(&self, instance: &Instance) -> Result<Settings, Vec<Problem>> {
         crate::parse_with(&self.origin, &self.sources, Some(instance))
     }
 }
@@ -66,6 +66,6 @@ pub(crate) fn loaded(
         Inventory::Ec2(ec2) if !keys.is_empty() => {
             Loaded::Partial(Partial { origin: origin.to_owned(), sources, keys, address: ec2.address })
         }
-        _ => Loaded::Whole(Box::new(settings)),
+        _ => Loaded::Complete(Box::new(settings)),
     }
 }

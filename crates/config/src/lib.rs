@@ -86,19 +86,19 @@ pub fn parse_with(
 }
 
 /// Returns the settings, and the absent keys that instance metadata can supply. Skips the cross-key checks if a file
-/// was unreadable (`whole` is false) or is not valid TOML, because that file might have satisfied them.
+/// was unreadable (`is_complete` is false) or is not valid TOML, because that file might have satisfied them.
 fn parse_available(
     origin: &str,
     sources: &[(String, String)],
-    whole: bool,
+    is_complete: bool,
     instance: Option<&Instance>,
 ) -> Result<(Settings, Vec<&'static str>), Vec<Problem>> {
     let sink = problem::Sink::default();
     let root = tree::merge(origin, sources, &sink);
-    let whole = whole && sink.is_empty();
+    let is_complete = is_complete && sink.is_empty();
     let fragment = fragment::read(section::Section::root(root, &sink));
     let instance_keys = fragment.agent.missing_instance_keys();
-    let settings = if whole { resolve::resolve(fragment, instance, &sink) } else { None };
+    let settings = if is_complete { resolve::resolve(fragment, instance, &sink) } else { None };
     sink.into_result(settings.map(|settings| (settings, instance_keys)))
 }
 

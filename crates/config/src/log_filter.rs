@@ -41,12 +41,12 @@ pub(crate) fn filter(value: &Value) -> Result<String, String> {
     Ok(parts.join(","))
 }
 
-/// Returns the words in a filter that are not valid levels. `parts` lists the module names that may appear without one.
+/// Returns the words in a filter that are not valid levels. The names in `modules` may appear without a level.
 #[must_use]
-pub fn unknown_levels<'f>(filter: &'f str, parts: &[&str]) -> Vec<&'f str> {
+pub fn unknown_levels<'f>(filter: &'f str, modules: &[&str]) -> Vec<&'f str> {
     let word = |directive: &'f str| match directive.rsplit_once('=') {
         Some((_, level)) => Some(level),
-        None => Some(directive).filter(|name| !name.contains("::") && !parts.contains(name)),
+        None => Some(directive).filter(|name| !name.contains("::") && !modules.contains(name)),
     };
     let words = filter.split(',').filter(|_| !filter.contains('[')).filter_map(word);
     // The numbers 0 to 5 are also valid levels.

@@ -1,4 +1,4 @@
-//! Explains syntax errors that come from characters that look like TOML's, as in text copied from a web page or a chat.
+//! Explains TOML syntax errors caused by lookalike characters, such as typographic quotes pasted from a web page.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,8 @@ use toml::de::DeTable;
 
 use crate::tree::line_of;
 
-/// A message for each line that has such a character, and that is valid once they are all replaced.
+/// Returns an explanation, by line number, for each line that has a lookalike character and that becomes valid once all
+/// lookalikes are replaced.
 pub(crate) fn explanations(text: &str) -> BTreeMap<usize, String> {
     let mut plain = String::new();
     for c in text.chars() {
@@ -23,11 +24,11 @@ pub(crate) fn explanations(text: &str) -> BTreeMap<usize, String> {
             (1..).zip(line.chars()).find_map(|(column, c)| Some((column, c, lookalike(c)?)))?;
         Some((number, format!("column {column} has {name} (U+{:04X}); {fix}", u32::from(c))))
     };
-    let mut found: BTreeMap<_, _> = (1..).zip(text.lines()).filter_map(explain).collect();
+    let mut messages: BTreeMap<_, _> = (1..).zip(text.lines()).filter_map(explain).collect();
     for span in DeTable::parse_recoverable(&plain).1.iter().filter_map(toml::de::Error::span) {
-        found.remove(&line_of(&plain, span.start));
+        messages.remove(&line_of(&plain, span.start));
     }
-    found
+    messages
 }
 
 /// The character's plain form, its name, and the fix.

@@ -65,7 +65,7 @@ impl NotifyEvent {
 
     /// The event's name in the `events` key.
     #[must_use]
-    pub fn word(self) -> &'static str {
+    pub fn label(self) -> &'static str {
         match self {
             Self::NeedsPerson => "needs_person",
             Self::Ended => "ended",
@@ -151,15 +151,15 @@ fn file_with(content: &'static str) -> impl FnOnce(&Value) -> Result<PathBuf, St
 }
 
 fn events(value: &Value) -> Result<BTreeSet<NotifyEvent>, String> {
-    let words = values::texts(value)?;
-    if words.is_empty() {
+    let names = values::texts(value)?;
+    if names.is_empty() {
         return Err("must list at least one event; omit it to send all".into());
     }
-    let event = |word: &String| {
-        one_of(NotifyEvent::ALL.map(|event| (event.word(), event)))(&Value::String(word.clone()))
-            .map_err(|problem| format!("{word:?} is not an event; each {problem}"))
+    let event = |name: &String| {
+        one_of(NotifyEvent::ALL.map(|event| (event.label(), event)))(&Value::String(name.clone()))
+            .map_err(|problem| format!("{name:?} is not an event; each {problem}"))
     };
-    words.iter().map(event).collect()
+    names.iter().map(event).collect()
 }
 
 pub(crate) fn resolve_notify(

@@ -60,11 +60,11 @@ impl Oidc {
 impl Person {
     /// Whether a key's verified owner maps to this person.
     #[must_use]
-    pub fn is(&self, owner: &Owner) -> bool {
+    pub fn matches(&self, owner: &Owner) -> bool {
         match owner {
             Owner::Host { .. } => false,
             Owner::Aws { partition, account, is_role, name, .. } => {
-                self.aws.as_ref().is_some_and(|aws| aws.is(partition, account, *is_role, name))
+                self.aws.as_ref().is_some_and(|aws| aws.matches(partition, account, *is_role, name))
             }
             Owner::Token { issuer, claims } => self.oidc.as_ref().is_some_and(|oidc| {
                 oidc.issuer == *issuer
@@ -76,14 +76,15 @@ impl Person {
 
 /// Reads the tables below `people`. Returns `None` if any is invalid.
 pub(crate) fn read(sections: Vec<(String, Section<'_>)>) -> Option<People> {
-    let (mut people, count) = (People::new(), sections.len());
+    let mut people = People::new();
+    let count = sections.len();
     for (name, section) in sections {
         people.extend(person(section, &people).map(|person| (name, person)));
     }
     (people.len() == count).then_some(people)
 }
 
-fn person(mut section: Section<'_>, before: &People) -> Option<Person> {
+fn person(mut section: Section<'_>, earlier_people: &People) -> Option<Person> {
     let role =
         section.read("role", one_of(Role::ALL.map(|role| (role.as_str(), role)))).required(section.sink());
     let services = section.read("services", |value| {
@@ -96,14 +97,14 @@ fn person(mut section: Section<'_>, before: &People) -> Option<Person> {
     });
     let aws = section.read("aws", |value| {
         let aws: Principal = text(value)?.parse()?;
-        match before.iter().find(|(_, other)| other.aws.as_ref() == Some(&aws)) {
+        match earlier_people.iter().find(|(_, other)| other.aws.as_ref() == Some(&aws)) {
             Some((other, _)) => {
                 Err(format!("is already used by {other}; an AWS role can map to only one name"))
             }
             None => Ok(aws),
         }
     });
-    let oidc = section.optional_section("oidc").map(|section| oidc(section, before)).optional();
+    let oidc = section.optional_section("oidc").map(|section| oidc(section, earlier_people)).optional();
     let lifetime =
         section.read("lifetime", duration(Duration::from_secs(1)..=Duration::from_millis(USER_KEY_TTL_MS)));
     if let (Some((_, location)), Field::Absent(_), Some(None)) = (lifetime.present(), &aws, &oidc) {
@@ -113,7 +114,7 @@ fn person(mut section: Section<'_>, before: &People) -> Option<Person> {
     }
     section.finish(|_| None);
     let oidc = match oidc? {
-        Some(read) => Some(read?),
+        Some(rule) => Some(rule?),
         None => None,
     };
     Some(Person {
@@ -125,7 +126,7 @@ fn person(mut section: Section<'_>, before: &People) -> Option<Person> {
     })
 }
 
-fn oidc(mut section: Section<'_>, before: &People) -> Option<Oidc> {
+fn oidc(mut section: Section<'_>, earlier_people: &People) -> Option<Oidc> {
     let sink = section.sink();
     let issuer = section.read("issuer", issuer).required(sink);
     let claims = section.texts("claims");
@@ -146,7 +147,7 @@ fn oidc(mut section: Section<'_>, before: &People) -> Option<Oidc> {
     let rule = issuer.map(|issuer| Oidc { issuer, claims });
     let ties =
         |other: &Person| other.oidc.as_ref().zip(rule.as_ref()).is_some_and(|(one, two)| one.ties_with(two));
-    if let Some((other, _)) = before.iter().find(|(_, other)| ties(other)) {
+    if let Some((other, _)) = earlier_people.iter().find(|(_, other)| ties(other)) {
         sink.at(
             section.location(),
             format!(
@@ -177,13 +178,13 @@ fn issuer(value: &Value) -> Result<String, String> {
 mod tests {
     use super::*;
 
-    fn ci(more: &str) -> Result<Person, String> {
+    fn ci(extra: &str) -> Result<Person, String> {
         let sources = [
             ("1".into(), crate::EXAMPLE.into()),
-            ("2".into(), format!("[people.ci]\nrole = 'deployer'\n{more}")),
+            ("2".into(), format!("[people.ci]\nrole = 'deployer'\n{extra}")),
         ];
-        let read = crate::parse("dir", &sources).map_err(|problems| problems[0].to_string())?;
-        Ok(read.people["ci"].clone())
+        let settings = crate::parse("dir", &sources).map_err(|problems| problems[0].to_string())?;
+        Ok(settings.people["ci"].clone())
     }
 
     #[test]
@@ -192,7 +193,7 @@ mod tests {
             .unwrap();
         let matches = |issuer: &str, claims: &[(&str, &str)]| {
             let claims = claims.iter().map(|&(name, value)| (name.into(), value.into())).collect();
-            ci.is(&Owner::Token { issuer: issuer.into(), claims })
+            ci.matches(&Owner::Token { issuer: issuer.into(), claims })
         };
         assert!(matches("https://ci.example", &[("project_id", "7"), ("ref", "main"), ("more", "x")]));
         assert!(!matches("https://other.example", &[("project_id", "7"), ("ref", "main")]));
@@ -202,28 +203,28 @@ mod tests {
 
     #[test]
     fn ambiguous_token_rules_are_rejected() {
-        let rule = |more| {
-            format!("oidc = {{ issuer = 'https://ci.example', claims = {{ project_id = '7', {more} }} }}")
+        let rule = |extra| {
+            format!("oidc = {{ issuer = 'https://ci.example', claims = {{ project_id = '7', {extra} }} }}")
         };
-        for (more, ties) in [
+        for (extra, ties) in [
             ("ref = 'main'", true),
             ("environment = 'prod'", true),
             ("ref = 'topic'", false),
             ("ref = 'main', environment = 'prod'", false),
         ] {
-            let read =
-                ci(&format!("{}\n[people.other]\nrole = 'admin'\n{}", rule("ref = 'main'"), rule(more)));
+            let result =
+                ci(&format!("{}\n[people.other]\nrole = 'admin'\n{}", rule("ref = 'main'"), rule(extra)));
             assert_eq!(
-                read.err().map(|problem| problem.contains("as closely as ci")),
+                result.err().map(|problem| problem.contains("as closely as ci")),
                 ties.then_some(true),
-                "{more}"
+                "{extra}"
             );
         }
     }
 
     #[test]
     fn overly_broad_rule_is_rejected() {
-        for (more, expected) in [
+        for (extra, expected) in [
             ("oidc.issuer = 'https://ci.example'", "needs an id"),
             (
                 "oidc = { issuer = 'https://ci.example', claims = { project_id = '7', sub = 'x' } }",
@@ -236,8 +237,8 @@ mod tests {
             ("oidc = { issuer = 'http://ci.example', claims = { project_id = '7' } }", "https://"),
             ("services = []", "omit it"),
         ] {
-            let problem = ci(more).unwrap_err();
-            assert!(problem.contains(expected), "{more}: {problem}");
+            let problem = ci(extra).unwrap_err();
+            assert!(problem.contains(expected), "{extra}: {problem}");
         }
     }
 }

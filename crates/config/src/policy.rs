@@ -92,8 +92,8 @@ fn read(mut root: Section<'_>) -> Option<Policy> {
     let deadlines = deadlines(root.section("deadlines"));
     let order =
         root.read("order", one_of([("name", HostOrder::Name), ("zone", HostOrder::Zone)])).or(DEFAULTS.order);
-    let paces = one_of([("rolling", AfterCanary::Rolling), ("together", AfterCanary::Together)]);
-    let after_canary = root.read("after_canary", paces).or(DEFAULTS.after_canary);
+    let modes = one_of([("rolling", AfterCanary::Rolling), ("together", AfterCanary::Together)]);
+    let after_canary = root.read("after_canary", modes).or(DEFAULTS.after_canary);
     let gates = root.tables("gate", gates::gate);
     let alarms = root.tables("alarm", gates::alarm);
     root.finish(|_| None);
@@ -143,7 +143,7 @@ fn contract_after(value: &Value) -> Result<ContractAfter, String> {
         .map_err(|_| "must be \"manual\", or a duration from \"0s\" to \"90days\"".into())
 }
 
-/// A number or a percentage of hosts. Mirrors the corresponding pair of fields in [`Policy`].
+/// A number or a percentage of hosts. [`Policy`] stores this as a pair of fields, such as `wave` and `wave_percent`.
 #[derive(Clone, Copy, Default)]
 struct Share {
     count: Option<NonZeroU32>,
@@ -275,9 +275,9 @@ mod tests {
     #[test]
     fn key_list_matches_parser() {
         let text: String = POLICY_KEYS.iter().map(|key| format!("{key} = 2020-01-01\n")).collect();
-        let found = problems(&text);
-        assert_eq!(found.lines().count(), POLICY_KEYS.len(), "{found}");
-        assert!(!found.contains("unknown key"), "{found}");
+        let report = problems(&text);
+        assert_eq!(report.lines().count(), POLICY_KEYS.len(), "{report}");
+        assert!(!report.contains("unknown key"), "{report}");
     }
 
     #[test]
@@ -322,8 +322,8 @@ mod tests {
 
     #[test]
     fn invalid_toml_is_reported_with_lines() {
-        let found = problems("canary = 1\nwave = \nsoak = \"5s\n");
-        assert!(found.starts_with("p.toml:2: "), "{found}");
-        assert!(found.contains("\np.toml:3: "), "{found}");
+        let report = problems("canary = 1\nwave = \nsoak = \"5s\n");
+        assert!(report.starts_with("p.toml:2: "), "{report}");
+        assert!(report.contains("\np.toml:3: "), "{report}");
     }
 }

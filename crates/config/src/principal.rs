@@ -17,16 +17,16 @@ pub struct Principal {
 impl Principal {
     /// Whether the identity matches. Paths are ignored: session ARNs omit them, and names are unique in an account.
     #[must_use]
-    pub fn is(&self, partition: &str, account: &str, is_role: bool, name: &str) -> bool {
+    pub fn matches(&self, partition: &str, account: &str, is_role: bool, name: &str) -> bool {
         let is_random_suffix =
             |rest: &str| !rest.is_empty() && rest.bytes().all(|byte| byte.is_ascii_hexdigit());
-        let is_named = match self.name.strip_suffix("_*") {
+        let name_matches = match self.name.strip_suffix("_*") {
             Some(set) => {
                 name.strip_prefix(set).and_then(|rest| rest.strip_prefix('_')).is_some_and(is_random_suffix)
             }
             None => self.name == name,
         };
-        self.partition == partition && self.account == account && self.is_role == is_role && is_named
+        self.partition == partition && self.account == account && self.is_role == is_role && name_matches
     }
 }
 
@@ -62,7 +62,8 @@ impl FromStr for Principal {
         if name.contains('*') && !is_sso_pattern {
             return Err(format!("may contain `*` only as the suffix of {SSO_ROLE_PREFIX}NAME_*"));
         }
-        let (partition, account) = (partition.to_owned(), account.to_owned());
+        let partition = partition.to_owned();
+        let account = account.to_owned();
         Ok(Self { partition, account, is_role: kind == "role", name: name.to_owned() })
     }
 }
@@ -74,7 +75,7 @@ mod tests {
     #[test]
     fn roles_and_permission_sets_match_by_name() {
         let matches = |text: &str, account: &str, is_role, name: &str| {
-            text.parse::<Principal>().unwrap().is("aws", account, is_role, name)
+            text.parse::<Principal>().unwrap().matches("aws", account, is_role, name)
         };
         let deploy = "arn:aws:iam::123456789012:role/ops/Deploy";
         assert!(matches(deploy, "123456789012", true, "Deploy"));

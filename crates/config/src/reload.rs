@@ -4,7 +4,7 @@ use ports::channel::Address;
 
 use crate::{Balancer, Inventory, Service, Settings};
 
-/// The name of an `s3://` channel in [`keys_needing_aws`].
+/// The entry that [`keys_needing_aws`] returns for an `s3://` channel.
 pub const S3_KEY: &str = "channel.url = \"s3://…\"";
 
 const RELOADABLE_PREFIXES: [&str; 6] =
@@ -16,7 +16,7 @@ pub fn is_reloadable(key: &str) -> bool {
     RELOADABLE_PREFIXES.iter().any(|start| key.starts_with(start))
 }
 
-/// The settings that need AWS. An agent that was started without any needs a restart for the first one.
+/// The settings in use that need AWS. If an agent was started without any such setting, adding one requires a restart.
 pub fn keys_needing_aws(settings: &Settings) -> impl Iterator<Item = &'static str> {
     let any = |test: fn(&Service) -> bool| settings.services.values().any(test);
     let channels =

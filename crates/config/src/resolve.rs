@@ -65,11 +65,12 @@ pub(crate) fn resolve(fragment: Fragment, instance: Option<&Instance>, sink: &Si
     });
     let metrics = monitoring::resolve_metrics(fragment.metrics, agent.as_ref(), services.as_ref(), sink);
     let notify = monitoring::resolve_notify(fragment.notify, sink);
-    let (mut agent, inventory) = (agent?, inventory?);
+    let mut agent = agent?;
+    let inventory = inventory?;
     if agent.zone.is_none() {
         agent.zone = match &inventory {
             Inventory::Static { hosts } => {
-                hosts.iter().find(|listed| listed.host == agent.host).and_then(|own| own.zone.clone())
+                hosts.iter().find(|listed| listed.host == agent.host).and_then(|entry| entry.zone.clone())
             }
             Inventory::Ec2(_) => instance.and_then(|instance| instance.zone.clone()),
             Inventory::Program { .. } => None,
@@ -135,7 +136,7 @@ fn agent(
             check_loopback(address.ip(), location, sink);
         }
     }
-    let own = match (&fragment.advertise, fragment.listen.present(), instance) {
+    let instance_address = match (&fragment.advertise, fragment.listen.present(), instance) {
         (Field::Absent(location), Some((listen, _)), Some(instance)) => {
             if must_be_loopback {
                 check_loopback(instance.address, location, sink);
@@ -150,7 +151,7 @@ fn agent(
         fragment.advertise.present()
     };
     if let Some((_, location)) =
-        advertised.filter(|(address, _)| own.is_none() && address.ip().is_unspecified())
+        advertised.filter(|(address, _)| instance_address.is_none() && address.ip().is_unspecified())
     {
         sink.at(location, "is not an address that other hosts can reach; set agent.advertise to one");
     }
@@ -170,7 +171,7 @@ fn agent(
         host: host?,
         state_dir: state_dir?,
         listen,
-        advertise: advertise?.or(own).unwrap_or(listen),
+        advertise: advertise?.or(instance_address).unwrap_or(listen),
         zone: zone?,
         log: log?,
         log_format: log_format?,
@@ -201,8 +202,9 @@ fn timers(fragment: TimersFragment, sink: &Sink) -> Option<Timers> {
     let silence_location = location_of([&fragment.silent_after, &fragment.sighting]);
     let defaults = DEFAULTS.timers;
     let election_min = fragment.election_min.or(defaults.election_min);
-    let fitting = election_min.map(|min| (min / 2).clamp(defaults.heartbeat / 2, defaults.heartbeat));
-    let heartbeat = fragment.heartbeat.or(fitting.unwrap_or(defaults.heartbeat));
+    let scaled_heartbeat =
+        election_min.map(|min| (min / 2).clamp(defaults.heartbeat / 2, defaults.heartbeat));
+    let heartbeat = fragment.heartbeat.or(scaled_heartbeat.unwrap_or(defaults.heartbeat));
     let election_max = fragment.election_max.or(defaults.election_max);
     let sighting = fragment.sighting.or(defaults.sighting);
     let silent_after = fragment.silent_after.or(defaults.silent_after);
@@ -210,19 +212,22 @@ fn timers(fragment: TimersFragment, sink: &Sink) -> Option<Timers> {
     if let (Some(heartbeat), Some(min), Some(location)) = (heartbeat, election_min, election_location)
         && min < heartbeat * 2
     {
-        let (min, heartbeat) = (format_duration(min), format_duration(heartbeat));
+        let min = format_duration(min);
+        let heartbeat = format_duration(heartbeat);
         sink.at(&location, format!("election_min ({min}) must be at least twice heartbeat ({heartbeat})"));
     }
     if let (Some(min), Some(max), Some(location)) = (election_min, election_max, range_location)
         && max.as_millis() <= min.as_millis()
     {
-        let (min, max) = (format_duration(min), format_duration(max));
+        let min = format_duration(min);
+        let max = format_duration(max);
         sink.at(&location, format!("election_max ({max}) must be above election_min ({min})"));
     }
     if let (Some(sighting), Some(silent), Some(location)) = (sighting, silent_after, silence_location)
         && silent <= sighting * 2
     {
-        let (sighting, silent) = (format_duration(sighting), format_duration(silent));
+        let sighting = format_duration(sighting);
+        let silent = format_duration(silent);
         sink.at(&location, format!("silent_after ({silent}) must be more than twice sighting ({sighting})"));
     }
     Some(Timers {

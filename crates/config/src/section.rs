@@ -52,11 +52,11 @@ impl<T> Field<T> {
         }
     }
 
-    pub(crate) fn map<U>(self, with: impl FnOnce(T) -> U) -> Field<U> {
+    pub(crate) fn map<U>(self, convert: impl FnOnce(T) -> U) -> Field<U> {
         match self {
             Self::Absent(location) => Field::Absent(location),
             Self::Invalid => Field::Invalid,
-            Self::Present(value, location) => Field::Present(with(value), location),
+            Self::Present(value, location) => Field::Present(convert(value), location),
         }
     }
 
@@ -85,10 +85,10 @@ pub(crate) struct Section<'a> {
 impl<'a> Section<'a> {
     pub(crate) fn root(node: Node, sink: &'a Sink) -> Self {
         let location = Location { file: Rc::clone(&node.file), key: String::new() };
-        Self::of(node, location, sink).unwrap_or_else(|location| Self::empty(location, sink))
+        Self::from_node(node, location, sink).unwrap_or_else(|location| Self::empty(location, sink))
     }
 
-    fn of(node: Node, location: Location, sink: &'a Sink) -> Result<Self, Location> {
+    fn from_node(node: Node, location: Location, sink: &'a Sink) -> Result<Self, Location> {
         match node.content {
             Content::Table(entries) => Ok(Self { sink, location, entries, known_keys: Vec::new() }),
             Content::Value(value) => {
@@ -110,7 +110,7 @@ impl<'a> Section<'a> {
         self.sink
     }
 
-    /// The keys that have not been read. Those of the subtable `nested` are listed one by one.
+    /// The keys that have not been read. The subtable `nested` is expanded into dotted keys, such as `limits.processes`.
     pub(crate) fn keys(&self, nested: &str) -> BTreeSet<String> {
         let names = |(key, node): (&String, &Node)| match &node.content {
             Content::Table(inner) if key == nested => inner.keys().map(|name| key_name(key, name)).collect(),
@@ -159,7 +159,7 @@ impl<'a> Section<'a> {
     /// Returns a subtable, or an empty one if it is absent.
     pub(crate) fn section(&mut self, key: &'static str) -> Self {
         let (location, node) = self.take(key);
-        match node.map(|node| Self::of(node, location.clone(), self.sink)) {
+        match node.map(|node| Self::from_node(node, location.clone(), self.sink)) {
             Some(Ok(section)) => section,
             Some(Err(_)) | None => Self::empty(location, self.sink),
         }
@@ -169,7 +169,7 @@ impl<'a> Section<'a> {
     pub(crate) fn optional_section(&mut self, key: &'static str) -> Field<Self> {
         let (location, node) = self.take(key);
         let Some(node) = node else { return Field::Absent(location) };
-        match Self::of(node, location.clone(), self.sink) {
+        match Self::from_node(node, location.clone(), self.sink) {
             Ok(section) => Field::Present(section, location),
             Err(_) => Field::Invalid,
         }
@@ -191,7 +191,7 @@ impl<'a> Section<'a> {
                     );
                     return None;
                 }
-                Some((name, Self::of(node, location, self.sink).ok()?))
+                Some((name, Self::from_node(node, location, self.sink).ok()?))
             })
             .collect()
     }
@@ -219,7 +219,7 @@ impl<'a> Section<'a> {
         let sink = self.sink;
         self.optional_section(key).map(|mut parent| {
             let entries = std::mem::take(&mut parent.entries);
-            let placed = |(name, node): (String, Node)| {
+            let with_location = |(name, node): (String, Node)| {
                 let location = parent.location_of(&name, Some(&node));
                 match node.content {
                     Content::Value(value) => Some((name, value, location)),
@@ -229,7 +229,7 @@ impl<'a> Section<'a> {
                     }
                 }
             };
-            entries.into_iter().filter_map(placed).collect()
+            entries.into_iter().filter_map(with_location).collect()
         })
     }
 
@@ -247,7 +247,7 @@ impl<'a> Section<'a> {
             .filter_map(|(index, value)| {
                 let location =
                     Location { file: Rc::clone(&node.file), key: format!("{}[{index}]", location.key) };
-                Self::of(Node::new(&node.file, value), location, self.sink).ok()
+                Self::from_node(Node::new(&node.file, value), location, self.sink).ok()
             })
             .collect();
         Field::Present(sections, location)
@@ -280,7 +280,7 @@ impl<'a> Section<'a> {
         for (key, node) in &self.entries {
             let location = self.location_of(key, Some(node));
             let text = hint(key).unwrap_or_else(|| match closest_key(key, &self.known_keys) {
-                Some(near) => format!("unknown key; did you mean {near:?}?"),
+                Some(suggestion) => format!("unknown key; did you mean {suggestion:?}?"),
                 None => format!("unknown key; valid keys: {}", self.known_keys.join(", ")),
             });
             self.sink.at(&location, text);

@@ -17,7 +17,7 @@ pub use self::{
 use crate::{Access, Alarms, HeaderFile, Metrics, Notify, People, System};
 use model::{ClusterId, HostId, ServiceName};
 use ports::{
-    Listed, ProbeSpec, Secret,
+    ListedHost, ProbeSpec, Secret,
     channel::Address,
     supervisor::{EnvironmentFile, KillMode, Limits, Readiness, StopSignal},
 };
@@ -106,7 +106,7 @@ pub struct Tls {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Inventory {
     /// An ordered list in the configuration. Ids and addresses are unique, and this host is included.
-    Static { hosts: Vec<Listed> },
+    Static { hosts: Vec<ListedHost> },
     /// EC2 instances selected by tags.
     Ec2(Ec2),
     /// The hosts that a program prints.
@@ -191,7 +191,8 @@ pub struct Timers {
 pub struct Service {
     /// The address for balancer traffic and probes. The service receives the port as `PORT`.
     pub address: SocketAddr,
-    /// The first port of the second side, where a new release starts beside the old one. Requires a balancer.
+    /// The second port for blue-green updates, where a new release starts beside the old one. Further instances use the
+    /// following ports. Requires a balancer.
     pub beside: Option<u16>,
     /// Stop the old release first if the service cannot run twice.
     pub beside_fallback: bool,
@@ -225,7 +226,8 @@ pub struct Service {
     pub secrets: BTreeMap<String, Secret>,
     /// Amount of output to keep per attempt.
     pub log_limit_bytes: u64,
-    /// The keys that the host's files set, and that a release therefore cannot. Each limit is a key of its own.
+    /// The keys that the host's files set, which override the release's definition. Each entry of `limits` counts as a
+    /// separate key.
     pub host_keys: BTreeSet<String>,
 }
 
@@ -236,7 +238,8 @@ impl Service {
         self.programs.run.unwrap_or(self.signatures.is_none())
     }
 
-    /// Whether this host runs the service's scheduled jobs. Signatures cover them, so `run` does not matter.
+    /// Whether this host runs the service's scheduled jobs. Independent of the `run` key, because jobs are part of the
+    /// release, and so are covered by its signatures.
     #[must_use]
     pub fn allows_jobs(&self) -> bool {
         self.programs.jobs.unwrap_or(true)

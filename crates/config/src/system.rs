@@ -15,7 +15,7 @@ pub struct System {
     /// At least one of these logins must still work after a change.
     pub ssh: Vec<SshLogin>,
     pub ssh_port: u16,
-    /// Whether another machine must reach the host. Otherwise the agent checks its own address.
+    /// Whether another machine must reach the host to confirm a change. Otherwise the agent checks its own address.
     pub needs_witness: bool,
     /// Whether services are drained even if there is no reboot.
     pub always_drains: bool,
@@ -39,7 +39,7 @@ pub struct SshLogin {
     pub key: String,
 }
 
-/// The time limits of a trial.
+/// The time limits for activating and confirming a new system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SystemDeadlines {
     /// For one run of `switch-to-configuration` or `bin/apply`.

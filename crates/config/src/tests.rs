@@ -7,7 +7,7 @@ use std::{
 };
 
 use ports::{
-    Listed, ListedState, ProbeSpec,
+    ListedHost, ListedState, ProbeSpec,
     supervisor::{EnvironmentFile, KillMode, Limits, StopSignal},
 };
 
@@ -18,12 +18,12 @@ fn read(texts: &[(&str, &str)]) -> Result<Settings, Vec<Problem>> {
     parse("/etc/d", &sources)
 }
 
-/// Merges `more` into the example, and asserts the reported problems.
-fn check(more: &str, expected: &str) {
-    let problems = read(&[("10.toml", EXAMPLE), ("20.toml", more)]).err().unwrap_or_default();
-    let found: Vec<String> = problems.iter().map(ToString::to_string).collect();
+/// Merges `extra` into the example, and asserts the reported problems.
+fn assert_problems(extra: &str, expected: &str) {
+    let problems = read(&[("10.toml", EXAMPLE), ("20.toml", extra)]).err().unwrap_or_default();
+    let messages: Vec<String> = problems.iter().map(ToString::to_string).collect();
     let expected: Vec<&str> = expected.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
-    assert_eq!(found, expected, "after merging:\n{more}");
+    assert_eq!(messages, expected, "after merging:\n{extra}");
 }
 
 fn address(text: &str) -> SocketAddr {
@@ -33,7 +33,7 @@ fn address(text: &str) -> SocketAddr {
 #[test]
 fn example_parses_to_expected_settings() {
     let settings = read(&[("10.toml", EXAMPLE)]).expect("valid example");
-    let listed = |host: &str, at: &str, zone: &str, launched| Listed {
+    let listed = |host: &str, at: &str, zone: &str, launched| ListedHost {
         host: host.parse().unwrap(),
         address: address(at),
         zone: Some(zone.into()),
@@ -119,15 +119,15 @@ fn probe_and_balancer_are_optional() {
 
 #[test]
 fn tcp_probe_requires_only_its_kind() {
-    let more = "[service.job]\nport = 9\nprobe = { kind = \"tcp\" }\n";
-    let settings = read(&[("10.toml", EXAMPLE), ("20.toml", more)]).unwrap();
+    let extra = "[service.job]\nport = 9\nprobe = { kind = \"tcp\" }\n";
+    let settings = read(&[("10.toml", EXAMPLE), ("20.toml", extra)]).unwrap();
     let probe = settings.services[&"job".parse().unwrap()].probe.clone();
     assert_eq!(probe, Some(ProbeSpec::Tcp { timeout: Duration::from_secs(2) }));
 }
 
 #[test]
 fn grpc_and_command_probes_are_parsed() {
-    let more = r#"
+    let extra = r#"
         [service.a]
         port = 9
         probe = { kind = "grpc" }
@@ -138,22 +138,22 @@ fn grpc_and_command_probes_are_parsed() {
         port = 11
         probe = { kind = "command", command = ["/usr/bin/check", "--deep", "a b"] }
     "#;
-    let settings = read(&[("10.toml", EXAMPLE), ("20.toml", more)]).unwrap();
+    let settings = read(&[("10.toml", EXAMPLE), ("20.toml", extra)]).unwrap();
     let probe = |name: &str| settings.services[&name.parse().unwrap()].probe.clone();
     let second = Duration::from_secs(1);
-    let two = Duration::from_secs(2);
-    assert_eq!(probe("a"), Some(ProbeSpec::Grpc { service: None, timeout: two }));
+    let two_seconds = Duration::from_secs(2);
+    assert_eq!(probe("a"), Some(ProbeSpec::Grpc { service: None, timeout: two_seconds }));
     assert_eq!(probe("b"), Some(ProbeSpec::Grpc { service: Some("shop.v1.Cart".into()), timeout: second }));
     let argv = ["/usr/bin/check", "--deep", "a b"].map(str::to_owned).to_vec();
-    assert_eq!(probe("c"), Some(ProbeSpec::Command { argv, timeout: two }));
+    assert_eq!(probe("c"), Some(ProbeSpec::Command { argv, timeout: two_seconds }));
 }
 
 #[test]
 fn later_files_override_keys_and_replace_lists() {
-    let more = "service.web.port = 81\n\
+    let extra = "service.web.port = 81\n\
                 inventory.hosts = [{ host = \"h1\", address = \"127.0.0.1:7400\" }]\n\
                 cluster.bootstrap_expect = 1\n";
-    let settings = read(&[("10.toml", EXAMPLE), ("20.toml", more)]).expect("valid configuration");
+    let settings = read(&[("10.toml", EXAMPLE), ("20.toml", extra)]).expect("valid configuration");
     let web = &settings.services[&"web".parse().unwrap()];
     assert_eq!(web.address, address("127.0.0.1:81"));
     assert!(web.balancer.is_some(), "keys that are not overridden are kept");
@@ -170,7 +170,7 @@ fn zone_defaults_to_inventory_entry() {
 #[test]
 fn all_missing_keys_are_reported() {
     let problems = read(&[("10.toml", "[service.web]\nprobe = {}\nbalancer = {}\n")]).unwrap_err();
-    let found: Vec<String> = problems.iter().map(ToString::to_string).collect();
+    let messages: Vec<String> = problems.iter().map(ToString::to_string).collect();
     let expected = [
         "/etc/d: agent.host: is required",
         "/etc/d: agent.listen: is required",
@@ -181,7 +181,7 @@ fn all_missing_keys_are_reported() {
         "10.toml: service.web.probe.kind: is required",
         "10.toml: service.web.balancer.kind: is required",
     ];
-    assert_eq!(found, expected);
+    assert_eq!(messages, expected);
 }
 
 #[test]
@@ -192,14 +192,14 @@ fn invalid_toml_does_not_hide_other_problems() {
         ("20.toml", "[service.web]\nport = 0\n[transport]\ncolour = 1\n"),
     ])
     .unwrap_err();
-    let found: Vec<String> = problems.iter().map(ToString::to_string).collect();
-    assert!(found[0].starts_with("10.toml:2: "), "{found:#?}");
-    assert!(found[1].starts_with("15.toml:3: duplicate key"), "{found:#?}");
+    let messages: Vec<String> = problems.iter().map(ToString::to_string).collect();
+    assert!(messages[0].starts_with("10.toml:2: "), "{messages:#?}");
+    assert!(messages[1].starts_with("15.toml:3: duplicate key"), "{messages:#?}");
     let rest = [
         "20.toml: transport.colour: unknown key; valid keys: tls, ca, insecure",
         "20.toml: service.web.port: must be 1 to 65535",
     ];
-    assert_eq!(found[2..], rest, "unparsable files must not cause missing-key errors");
+    assert_eq!(messages[2..], rest, "unparsable files must not cause missing-key errors");
 }
 
 #[test]
@@ -210,7 +210,7 @@ fn integer_overflow_is_reported_with_line() {
 
 #[test]
 fn invalid_values_are_reported() {
-    check(
+    assert_problems(
         r#"
         [agent]
         host = "no spaces"
@@ -258,7 +258,7 @@ fn invalid_values_are_reported() {
 
 #[test]
 fn unknown_keys_are_rejected_at_any_depth() {
-    check(
+    assert_problems(
         r#"
         agnet = {}
         [agent]
@@ -282,7 +282,7 @@ fn unknown_keys_are_rejected_at_any_depth() {
 
 #[test]
 fn policy_keys_are_rejected_with_hint() {
-    check(
+    assert_problems(
         "policy = {}\nsoak = \"5s\"\n[service.web]\nmax_unavailable = 1\ndeadlines = { stage = \"1s\" }\n",
         "20.toml: service.web.deadlines: is a policy key; move it to a policy file, and pass that with --policy when you push
          20.toml: service.web.max_unavailable: is a policy key; move it to a policy file, and pass that with --policy when you push
@@ -293,7 +293,7 @@ fn policy_keys_are_rejected_with_hint() {
 
 #[test]
 fn table_and_value_mismatch_is_reported() {
-    check(
+    assert_problems(
         "agent.host = { name = \"h1\" }\nstore = \"directory\"\nservice.web = 80\n",
         "20.toml: agent.host: must be a quoted string, not a table
          20.toml: store: must be a table, not a string
@@ -315,7 +315,7 @@ mod system;
 
 #[test]
 fn held_socket_rejects_tcp_probe() {
-    check(
+    assert_problems(
         "[service.db]\nport = 5432\nsocket = 'held'\nprobe.kind = 'tcp'\n",
         "20.toml: service.db.socket: a \"tcp\" probe always passes with socket activation; use another probe.kind",
     );
@@ -323,9 +323,9 @@ fn held_socket_rejects_tcp_probe() {
 
 #[test]
 fn process_settings_are_parsed_and_validated() {
-    let more = "[service.web]\nuser = \"www\"\ngroup = \"33\"\nworking_directory = \"/srv\"\n\
+    let extra = "[service.web]\nuser = \"www\"\ngroup = \"33\"\nworking_directory = \"/srv\"\n\
                 stop_signal = \"SIGQUIT\"\nkill_mode = \"mixed\"\nenvironment_files = [\"/etc/a\", \"-/etc/b\"]\nlimits = { open_files = 1024, core_bytes = 0 }\n";
-    let settings = read(&[("10.toml", EXAMPLE), ("20.toml", more)]).unwrap();
+    let settings = read(&[("10.toml", EXAMPLE), ("20.toml", extra)]).unwrap();
     let file = |path: &str, optional| EnvironmentFile { path: path.into(), optional };
     let expected = Programs {
         metadata: None,
@@ -340,7 +340,7 @@ fn process_settings_are_parsed_and_validated() {
         ..Programs::default()
     };
     assert_eq!(settings.services[&"web".parse().unwrap()].programs, expected);
-    check(
+    assert_problems(
         "[service.web]\nuser = \"a b\"\ngroup = 33\nworking_directory = \"srv\"\nstop_signal = \"TERM\"\nkill_mode = \"none\"\n\
          environment_files = [\"-etc/b\"]\nready = \"yes\"\nlimits = { open_files = 9, memory = 1 }\nenvironment = { NOTIFY_SOCKET = \"@a\" }\nsecrets = { PASSWORD = \"hunter2\" }\n",
         "
@@ -397,6 +397,6 @@ fn command_must_be_relative_and_hook_absolute() {
 fn a_deeply_nested_file_is_refused() {
     let key = ["a"; 78].join(".");
     let text = format!("{key}={}1{}", format!("{{{key}=").repeat(78), "}".repeat(78));
-    check(&text, "20.toml:1: keys and values are nested more than 128 levels deep");
+    assert_problems(&text, "20.toml:1: keys and values are nested more than 128 levels deep");
     assert!(policy(&text, "policy.toml").is_err());
 }

@@ -49,7 +49,7 @@ impl Node {
             (Content::Table(mine), Content::Table(theirs)) => {
                 for (key, node) in theirs {
                     match mine.get_mut(&key) {
-                        Some(known) => known.merge(node),
+                        Some(existing) => existing.merge(node),
                         None => {
                             mine.insert(key, node);
                         }
@@ -93,7 +93,8 @@ fn read(file: &str, text: &str, sink: &Sink) -> Option<Table> {
         }
         (false, _) => None,
     };
-    let (explanations, mut last) = (lookalikes::explanations(text), None);
+    let explanations = lookalikes::explanations(text);
+    let mut last = None;
     for error in errors {
         let line = error.span().map(|span| line_of(text, span.start));
         if line.is_none() || line != last {

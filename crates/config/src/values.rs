@@ -103,14 +103,14 @@ pub(crate) fn address(value: &Value) -> Result<SocketAddr, String> {
 
 /// Parses one of the given keywords, ignoring case.
 pub(crate) fn one_of<T: Copy, const N: usize>(
-    words: [(&'static str, T); N],
+    choices: [(&'static str, T); N],
 ) -> impl FnOnce(&Value) -> Result<T, String> {
     move |value| {
         let found = value
             .as_str()
-            .and_then(|text| words.iter().find(|(word, _)| word.eq_ignore_ascii_case(text.trim())));
-        let list = || words.map(|(word, _)| format!("{word:?}")).join(" or ");
-        found.map(|(_, meaning)| *meaning).ok_or_else(|| format!("must be {}", list()))
+            .and_then(|text| choices.iter().find(|(keyword, _)| keyword.eq_ignore_ascii_case(text.trim())));
+        let list = || choices.map(|(keyword, _)| format!("{keyword:?}")).join(" or ");
+        found.map(|(_, choice)| *choice).ok_or_else(|| format!("must be {}", list()))
     }
 }
 
@@ -137,25 +137,25 @@ fn expand(path: &str, home: Option<&Path>) -> Result<String, String> {
 /// Parses a program and its arguments.
 pub(crate) fn command(value: &Value) -> Result<Vec<String>, String> {
     let expected = "must be a list of strings, the program first, such as [\"/usr/bin/check\", \"--deep\"]";
-    let Value::Array(words) = value else { return Err(format!("{expected}, not {}", kind(value))) };
-    let words: Option<Vec<String>> = words.iter().map(|word| word.as_str().map(str::to_owned)).collect();
-    let mut words = words.ok_or(expected)?;
-    if words.iter().any(|word| word.contains('\0')) {
+    let Value::Array(argv) = value else { return Err(format!("{expected}, not {}", kind(value))) };
+    let argv: Option<Vec<String>> = argv.iter().map(|arg| arg.as_str().map(str::to_owned)).collect();
+    let mut argv = argv.ok_or(expected)?;
+    if argv.iter().any(|arg| arg.contains('\0')) {
         return Err("must not contain a NUL byte".into());
     }
-    let program = words.first_mut().filter(|program| !program.trim().is_empty()).ok_or(expected)?;
+    let program = argv.first_mut().filter(|program| !program.trim().is_empty()).ok_or(expected)?;
     *program = expand_home(program)?;
-    Ok(words)
+    Ok(argv)
 }
 
 /// Parses a command that the agent runs outside any release, where a relative path has no meaning. Also expands `~/` in
 /// the arguments, as a shell would.
 pub(crate) fn host_command(value: &Value) -> Result<Vec<String>, String> {
-    let words = command(value)?;
-    if words[0].contains('/') && !words[0].starts_with('/') {
+    let argv = command(value)?;
+    if argv[0].contains('/') && !argv[0].starts_with('/') {
         return Err("the program must be an absolute path, or a name to look up in PATH".into());
     }
-    words.into_iter().map(|word| if word.starts_with("~/") { expand_home(&word) } else { Ok(word) }).collect()
+    argv.into_iter().map(|arg| if arg.starts_with("~/") { expand_home(&arg) } else { Ok(arg) }).collect()
 }
 
 /// Parses the timeout of a [`host_command`].

@@ -14,7 +14,8 @@ const SECOND: Duration = Duration::from_secs(1);
 #[must_use]
 pub fn now() -> Timestamp {
     let time = clock_gettime(ClockId::Boottime);
-    let (seconds, nanos) = (u64::try_from(time.tv_sec), u64::try_from(time.tv_nsec));
+    let seconds = u64::try_from(time.tv_sec);
+    let nanos = u64::try_from(time.tv_nsec);
     Timestamp(seconds.unwrap_or_default() * 1000 + nanos.unwrap_or_default() / 1_000_000)
 }
 
@@ -28,8 +29,8 @@ pub fn wall() -> WallTime {
 
 /// The clock skew that a test asks for, in milliseconds, since the system has no per-process wall clock. Always 0 in a release build.
 fn test_skew_ms() -> i64 {
-    let asked = cfg!(debug_assertions).then(|| std::env::var("DEPLOYINATOR_WRONG_CLOCK_MS").ok()).flatten();
-    asked.and_then(|ms| ms.parse().ok()).unwrap_or_default()
+    let skew = cfg!(debug_assertions).then(|| std::env::var("DEPLOYINATOR_WRONG_CLOCK_MS").ok()).flatten();
+    skew.and_then(|ms| ms.parse().ok()).unwrap_or_default()
 }
 
 /// Sleeps until `moment`, or forever if it is `None`.
@@ -66,9 +67,9 @@ mod tests {
 
     #[test]
     fn next_tick_is_aligned_and_in_the_future() {
-        let rest =
+        let wait =
             |period, since| until_next_tick(Duration::from_millis(period), Duration::from_millis(since));
-        let rests = [rest(500, 7_300), rest(1_000, 7_300), rest(2_000, 7_300), rest(500, 7_500)];
-        assert_eq!(rests, [200, 700, 700, 500].map(Duration::from_millis));
+        let waits = [wait(500, 7_300), wait(1_000, 7_300), wait(2_000, 7_300), wait(500, 7_500)];
+        assert_eq!(waits, [200, 700, 700, 500].map(Duration::from_millis));
     }
 }

@@ -1,6 +1,7 @@
 //! Maintains `STATE_DIR/current/SERVICE`, a link to the service's current release.
 //!
-//! The link moves only when a change has succeeded. Before that, it could make cron run a broken or unsigned release.
+//! The link moves only when a change has succeeded. If it moved earlier, a cron job that uses the link could run a
+//! broken or unsigned release.
 
 use std::{
     fs::{self, Permissions},
@@ -15,9 +16,11 @@ use crate::driver::World;
 
 pub(crate) const FOLDER: &str = "current";
 
-/// Makes the link match the ledger and the schema floor. A failure must not stop the service, and is retried at the next ledger write.
+/// Points the link at the ledger's serving release, or removes it if there is none or it is below the schema floor.
+/// A failure must not stop the service, and is retried at the next ledger write.
 pub(crate) fn update(world: &World, service: &ServiceName, ledger: &Ledger) {
-    let (directories, assigned) = (&world.site.directories, world.site.assignments.borrow().clone());
+    let directories = &world.context.directories;
+    let assigned = world.context.assignments.borrow().clone();
     let meets_floor = |release| assigned.meets_floor(service, release, ledger.is_idle());
     let Some(is_linked) = ledger.serving.as_ref().map_or(Some(false), meets_floor) else { return };
     let release = ledger.serving.as_ref().filter(|_| is_linked);

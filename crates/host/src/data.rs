@@ -1,7 +1,8 @@
 //! Finds a service's persistent folders in `data/SERVICE`, and the data that a release leaves unused.
 //!
-//! A folder is stored under its first name. An image's `/app/storage` and a directory's `storage` are *aliases*: if only
-//! one of them exists, both names lead to it. Persistent folders are never moved or merged.
+//! A folder is stored under the name that a release first gave it. `/app/storage` in an image and `storage` in a
+//! directory release are *aliases*: if only one of them exists, both names lead to it. Persistent folders are never
+//! moved or merged.
 
 use std::{
     collections::BTreeSet,
@@ -18,8 +19,8 @@ use crate::writable::Folders;
 pub(crate) const FOLDER: &str = "data";
 /// The prefix of the agent's own entries.
 const RESERVED: &str = ".deployinator-";
-/// The writable folders that have replaced persistent ones, by release.
-const KEPT: &str = ".deployinator-writable";
+/// The directory that keeps, per release, the `writable` folders that an earlier release declared `persistent`.
+const RETAINED: &str = ".deployinator-writable";
 /// The links to the folders that other services of an image share with this one.
 pub(crate) const SHARED: &str = ".deployinator-shared";
 /// Files that keep an empty folder in Git. A new folder gets them from the image.
@@ -28,7 +29,7 @@ const PLACEHOLDERS: [&str; 3] = [".keep", ".gitkeep", ".gitignore"];
 const MAX_EMPTY_FOLDERS: usize = 1000;
 pub(crate) const MAX_LINKS: usize = 40;
 
-/// One service's persistent folders on this host. Methods take the list `names` of a release.
+/// One service's persistent folders on this host. In its methods, `names` is the `persistent` list of a release.
 pub struct Data<'a> {
     dir: PathBuf,
     /// An image's working directory, which decides between several aliases.
@@ -36,7 +37,7 @@ pub struct Data<'a> {
 }
 
 /// A folder with data that a new release does not use.
-pub struct Dropped {
+pub struct DroppedFolder {
     pub name: PathBuf,
     pub path: PathBuf,
     /// The location of the new folder that may be meant to replace it.
@@ -53,7 +54,7 @@ impl<'a> Data<'a> {
         Self { working_directory, ..self }
     }
 
-    /// The links to other services' folders. Their names have aliases too.
+    /// A view of this service's links to other services' folders. Their names are resolved with the same alias rules.
     #[must_use]
     pub fn shared(&self) -> Self {
         Self { dir: self.dir.join(SHARED), working_directory: self.working_directory }
@@ -70,7 +71,7 @@ impl<'a> Data<'a> {
         shared.unwrap_or_else(|| self.locate(&definition.persistent, name))
     }
 
-    /// The path that this name has by itself.
+    /// The path for this exact name, ignoring aliases.
     pub(crate) fn path_of(&self, name: &Path) -> PathBuf {
         self.dir.join(flat_name(name))
     }
@@ -81,7 +82,7 @@ impl<'a> Data<'a> {
         self.candidates(names, name).pop_first().unwrap_or_else(|| self.path_of(name))
     }
 
-    /// Why a release cannot have these folders.
+    /// Why a release cannot have these persistent folders: a name is ambiguous, or a new folder would hide data.
     pub(crate) fn obstacle(&self, names: &[PathBuf]) -> Option<String> {
         let mut claimed = BTreeSet::new();
         names.iter().filter(|name| self.exact(name).is_none()).find_map(|name| {
@@ -101,13 +102,17 @@ impl<'a> Data<'a> {
 
     /// The folders of `before` that have data, and that `after` does not use.
     #[must_use]
-    pub fn dropped(&self, before: &[PathBuf], after: &[PathBuf]) -> Vec<Dropped> {
+    pub fn dropped(&self, before: &[PathBuf], after: &[PathBuf]) -> Vec<DroppedFolder> {
         let added: Vec<&PathBuf> = after.iter().filter(|name| !before.contains(name)).collect();
         let dropped = before.iter().filter_map(|name| {
             let path = Some(self.locate(before, name)).filter(|path| self.is_unused(after, path))?;
             let successor =
                 added.iter().find(|other| added.len() == 1 || other.file_name() == name.file_name());
-            Some(Dropped { name: name.clone(), path, successor: successor.map(|it| self.locate(after, it)) })
+            Some(DroppedFolder {
+                name: name.clone(),
+                path,
+                successor: successor.map(|it| self.locate(after, it)),
+            })
         });
         dropped.collect()
     }
@@ -119,33 +124,34 @@ impl<'a> Data<'a> {
         stored.filter(|path| self.is_unused(names, path)).collect()
     }
 
-    /// The location of a writable folder that covers a former persistent one. The service may still take it for persistent, so it
-    /// must outlive its release.
-    pub(crate) fn kept_writable(
+    /// The location of a writable folder that covers a previously persistent one. The service may still treat it as
+    /// persistent, so it must outlive its release.
+    pub(crate) fn retained_writable(
         &self,
         names: &[PathBuf],
         writable: &Path,
         release: &ReleaseId,
     ) -> Option<PathBuf> {
         let mut covered = self.stored().filter(|name| overlaps(writable, name));
-        let path = self.dir.join(KEPT).join(release.as_str()).join(flat_name(writable));
+        let path = self.dir.join(RETAINED).join(release.as_str()).join(flat_name(writable));
         covered.any(|name| !self.is_used(names, &self.path_of(&name))).then_some(path)
     }
 
-    /// The folder with all kept writable folders, if it has data.
+    /// The folder with all retained writable folders, if it has data.
     #[must_use]
-    pub fn kept(&self) -> Option<PathBuf> {
-        Some(self.dir.join(KEPT)).filter(|path| path.exists() && has_data(path))
+    pub fn retained_dir(&self) -> Option<PathBuf> {
+        Some(self.dir.join(RETAINED)).filter(|path| path.exists() && has_data(path))
     }
 
-    /// Moves an old mirror here if the service has written files in it where another release has a persistent folder.
-    pub(crate) fn rescue(&self, mirror: &Path) -> io::Result<()> {
+    /// Rescues an old release's mirror from deletion by moving it into [`RETAINED`], if the service has written files
+    /// in it at a path that another release declares persistent.
+    pub(crate) fn preserve_mirror(&self, mirror: &Path) -> io::Result<()> {
         let mirror = mirror.canonicalize()?;
-        let of_image = Self { dir: mirror.clone(), working_directory: None };
-        let of_image: Vec<PathBuf> =
-            of_image.stored().filter(|it| it.is_absolute() && it != Path::new("/tmp")).collect();
-        let mut places = self.stored().flat_map(|name| {
-            let mounts = of_image.iter().filter(|target| overlaps(target, &name));
+        let mirror_data = Self { dir: mirror.clone(), working_directory: None };
+        let image_folders: Vec<PathBuf> =
+            mirror_data.stored().filter(|it| it.is_absolute() && it != Path::new("/tmp")).collect();
+        let mut folders = self.stored().flat_map(|name| {
+            let mounts = image_folders.iter().filter(|target| overlaps(target, &name));
             let mounts: Vec<PathBuf> = mounts.map(|target| mirror.join(flat_name(target))).collect();
             mounts.into_iter().chain(name.is_relative().then(|| mirror.join(name)))
         });
@@ -153,17 +159,21 @@ impl<'a> Data<'a> {
         let is_written = |entry: &DirEntry| {
             entry.metadata().map_or(true, |file| file.is_file() && !file.permissions().readonly())
         };
-        if !places.any(|it| {
+        if !folders.any(|it| {
             it.is_dir() && it.canonicalize().is_ok_and(|real| real == it) && has_file(&it, is_written)
         }) {
             return Ok(());
         }
-        let kept = self.dir.join(KEPT).join(mirror.file_name().unwrap_or_default()).join("mirror");
-        Folders::create_parents(&kept)?;
-        fs::rename(&mirror, &kept).map_err(|error| {
+        let destination = self.dir.join(RETAINED).join(mirror.file_name().unwrap_or_default()).join("mirror");
+        Folders::create_parents(&destination)?;
+        fs::rename(&mirror, &destination).map_err(|error| {
             io::Error::new(
                 error.kind(),
-                format!("{} has data, and cannot be moved to {}: {error}", mirror.display(), kept.display()),
+                format!(
+                    "{} has data, and cannot be moved to {}: {error}",
+                    mirror.display(),
+                    destination.display()
+                ),
             )
         })
     }
@@ -172,7 +182,7 @@ impl<'a> Data<'a> {
         path.exists() && !self.is_used(names, path) && has_data(path)
     }
 
-    /// An operator's link may lead to a part of another folder.
+    /// Whether `path` overlaps one of these folders. An operator's link may lead to a part of another folder.
     #[must_use]
     pub fn is_used(&self, names: &[PathBuf], path: &Path) -> bool {
         let used = names.iter().flat_map(|name| self.candidates(names, name));
@@ -205,7 +215,7 @@ impl<'a> Data<'a> {
         other.file_name().is_some().then_some(other)
     }
 
-    /// Follows links to other names of this service, but none that leave its folder.
+    /// The path stored under `name`, if it exists. Follows symlinks only within this service's data directory.
     fn existing(&self, name: &Path) -> Option<PathBuf> {
         let first = Some(self.path_of(name)).filter(|path| path.symlink_metadata().is_ok());
         let follow = |path: &PathBuf| {
@@ -220,7 +230,8 @@ impl<'a> Data<'a> {
         names.filter(|name| !name.starts_with(RESERVED)).map(|name| name.replace('+', "/").into())
     }
 
-    /// A new folder starts empty, which would hide the data of an earlier one above or below it.
+    /// Returns an error message if the new folder `name` contains, or is inside, an existing persistent folder. The new
+    /// folder starts empty, and so would hide that folder's data.
     fn hidden_data(&self, name: &Path) -> Option<String> {
         let spellings: Vec<PathBuf> = self.other_spelling(name).into_iter().chain([name.into()]).collect();
         let other = self
@@ -248,13 +259,13 @@ pub fn overlaps(one: &Path, other: &Path) -> bool {
 }
 
 fn is_alias(one: &Path, other: &Path) -> bool {
-    let completes = |absolute: &Path, relative: &Path| {
+    let is_absolute_form = |absolute: &Path, relative: &Path| {
         absolute.is_absolute()
             && relative.is_relative()
             && relative.file_name().is_some()
             && absolute.ends_with(relative)
     };
-    completes(one, other) || completes(other, one)
+    is_absolute_form(one, other) || is_absolute_form(other, one)
 }
 
 pub(crate) fn has_data(root: &Path) -> bool {
@@ -266,12 +277,12 @@ pub fn has_more_than_placeholders(root: &Path) -> bool {
     has_file(root, |entry| PLACEHOLDERS.iter().all(|name| entry.file_name() != *name))
 }
 
-/// The target of a located folder that is a link to that of another service.
+/// The target of `path`, if it is a symlink to another service's persistent folder.
 pub(crate) fn link_to_other_service(state: &Path, path: &Path) -> Option<PathBuf> {
     path.read_link().ok().filter(|target| target.starts_with(state.join(FOLDER)))
 }
 
-/// Whether a tree has a matching entry other than a folder. In doubt, it has.
+/// Whether a tree has a matching entry other than a folder. Returns true if it cannot be searched completely.
 fn has_file(root: &Path, matches: impl Fn(&DirEntry) -> bool) -> bool {
     let mut pending = vec![root.to_owned()];
     let mut count = 0;
@@ -279,11 +290,11 @@ fn has_file(root: &Path, matches: impl Fn(&DirEntry) -> bool) -> bool {
         let Ok(entries) = fs::read_dir(folder) else { return true };
         for entry in entries.flatten() {
             match entry.metadata() {
-                Ok(found) if found.is_dir() && count < MAX_EMPTY_FOLDERS => {
+                Ok(metadata) if metadata.is_dir() && count < MAX_EMPTY_FOLDERS => {
                     count += 1;
                     pending.push(entry.path());
                 }
-                Ok(found) if !found.is_dir() && !matches(&entry) => (),
+                Ok(metadata) if !metadata.is_dir() && !matches(&entry) => (),
                 _ => return true,
             }
         }

@@ -13,12 +13,12 @@ use crate::images::Image;
 pub(crate) const NIXOS_BIN: &str = "/run/current-system/sw/bin";
 
 const USUAL_PATH: &str = "/usr/local/bin:/usr/bin:/bin";
-/// Where programs find on NixOS what other systems have in `/usr`. These are links into the running system, because a store
-/// path could be collected while a service uses it.
+/// Tells programs on NixOS where to find the locales and time zones that other systems have in `/usr`. The values are
+/// links into the running system, because a Nix store path could be garbage-collected while a service uses it.
 const NIXOS_VARIABLES: [(&str, &str); 2] =
     [("LOCALE_ARCHIVE", "/run/current-system/sw/lib/locale/locale-archive"), ("TZDIR", "/etc/zoneinfo")];
 
-/// The folder in which a release runs: its mirror, if it has writable folders.
+/// The variable with the folder in which a release runs. For a release with writable folders, that is its mirror.
 pub(crate) const ROOT_VARIABLE: &str = "DEPLOYINATOR_ROOT";
 
 /// The variables that describe the host's own files. Any other source overrides them, and they never enter an image.
@@ -35,7 +35,7 @@ fn is_host_default(name: &str) -> bool {
 }
 
 /// The variables that a service, its migration and its command probe get with every release.
-pub(crate) fn of(
+pub(crate) fn common_variables(
     host: &HostId,
     service: &ServiceName,
     configured: &config::Service,
@@ -85,8 +85,8 @@ impl ReleaseVariables {
     /// Checks that the fleet's record of a release matches its files. An older agent, or a cache, may have misreported them.
     pub(crate) fn check_schema(&self, release: &Release, root: &Path) -> Result<(), String> {
         match (manifest::schema_of(root, self.nix_store.as_deref()), release.schema) {
-            (Ok(found), pushed) if found == pushed => Ok(()),
-            // Older agents accept any file of that name.
+            (Ok(actual), pushed) if actual == pushed => Ok(()),
+            // Older agents accept a release whose manifest is invalid, and record no schema for it.
             (Err(_), None) => Ok(()),
             (Err(error), Some(_)) => Err(error.to_string()),
             (Ok(_), None) => Err(format!(
@@ -100,7 +100,8 @@ impl ReleaseVariables {
         }
     }
 
-    /// Like [`Self::check_schema`], for the definition. Signatures cover only the files, so they cover it through this check.
+    /// Like [`Self::check_schema`], for the definition. A signature covers only the release's files, so this check is
+    /// what ties the recorded definition to the signature.
     pub(crate) fn check_definition(&self, release: &Release, root: &Path) -> Result<(), String> {
         if release.id.is_image()
             && manifest::definition_of(root, None).is_ok_and(|it| it == release.definition)
@@ -111,10 +112,10 @@ impl ReleaseVariables {
             }
         }
         let manifest = manifest::read(root, self.nix_store.as_deref());
-        let found = manifest.as_ref().map_err(Clone::clone).and_then(manifest::Manifest::application);
-        match (found, &release.definition) {
-            (Ok(Some(found)), Some(pushed))
-                if found.matches(pushed) && (release.migrates || !pushed.migrates()) =>
+        let actual = manifest.as_ref().map_err(Clone::clone).and_then(manifest::Manifest::application);
+        match (actual, &release.definition) {
+            (Ok(Some(actual)), Some(pushed))
+                if actual.matches(pushed) && (release.migrates || !pushed.migrates()) =>
             {
                 Ok(())
             }
@@ -130,20 +131,21 @@ impl ReleaseVariables {
         }
     }
 
-    /// Returns the result of [`of`] on top of an image's variables. The image keeps its `PATH`, unless the host sets one.
+    /// Returns the result of [`common_variables`] on top of an image's variables. The image keeps its `PATH`, unless
+    /// the host sets one.
     pub(crate) fn over_image(
         &self,
         common: &BTreeMap<String, String>,
         image: &Image,
     ) -> BTreeMap<String, String> {
-        let own = common
+        let host_variables = common
             .clone()
             .into_iter()
             .filter(|(name, _)| !is_host_default(name) || self.configured.contains(name));
-        image.variables().into_iter().chain(own).collect()
+        image.variables().into_iter().chain(host_variables).collect()
     }
 
-    /// Returns the result of [`of`] with the variables of the release in `root`.
+    /// Returns the result of [`common_variables`] with the variables of the release in `root`.
     pub(crate) fn add_to(
         &self,
         common: &BTreeMap<String, String>,

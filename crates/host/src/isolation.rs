@@ -1,7 +1,7 @@
 //! Keeps applications on one host from reading each other's releases and folders.
 //!
-//! ACLs deny only the accounts of other services, so web servers and cron still read `current`. They are on directories
-//! that the agent owns, so a service cannot open its files to others by changing their modes.
+//! The ACLs deny only the accounts of other services, so web servers and cron can still read the `current` link. They
+//! are set on directories that the agent owns, so a service cannot expose its files by changing their modes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,7 +22,8 @@ static NOTICE: Mutex<Option<String>> = Mutex::new(None);
 /// A service, and an account that it has or had.
 type User = (ServiceName, u32);
 
-/// Updates all ACLs. `starting` is about to run a release, which no file may record yet. Blocks.
+/// Updates all ACLs. `starting` is a service and the release that it is about to run, which its ledger may not list
+/// yet. Does blocking I/O.
 pub fn update(settings: &Settings, starting: Option<(&ServiceName, &ReleaseId)>) {
     let error = set_acls(settings, starting).err();
     *NOTICE.lock().unwrap_or_else(PoisonError::into_inner) = error.map(|error| {
@@ -41,18 +42,18 @@ fn set_acls(settings: &Settings, starting: Option<(&ServiceName, &ReleaseId)>) -
     let access = Access::read(settings, &store, starting);
     let mut allowed: BTreeMap<PathBuf, BTreeSet<u32>> = BTreeMap::new();
     for (release, root) in entries::<ReleaseId>(&releases) {
-        allowed.insert(root, access.to_release(&release));
+        allowed.insert(root, access.release_readers(&release));
     }
     for parent in [writable::MIRRORS, writable::HOMES, data::FOLDER] {
         for (service, folder) in entries::<ServiceName>(&settings.agent.state_dir.join(parent)) {
-            allowed.entry(folder).or_default().extend(access.to_folders(&service));
+            allowed.entry(folder).or_default().extend(access.folder_readers(&service));
         }
     }
     // A shared persistent folder is a link to that of another service, which may have left the host.
     for (service, folder) in entries::<ServiceName>(&settings.agent.state_dir.join(data::FOLDER)) {
         for (_, target) in entries::<String>(&folder) {
             for (_, users) in allowed.iter_mut().filter(|(other, _)| target.starts_with(other)) {
-                users.extend(access.to_folders(&service));
+                users.extend(access.folder_readers(&service));
             }
         }
     }
@@ -97,34 +98,35 @@ impl<'a> Access<'a> {
             let next = starting.filter(|(service, _)| *service == name).map(|(_, release)| release);
             let current = next.or(ledger.front_release().map(|it| &it.id));
             access.current.extend(current.map(|release| (name, release.clone())));
-            for release in ledger.ran().chain(ledger.releases().map(|it| &it.id)).chain(next) {
+            for release in ledger.release_history().chain(ledger.releases().map(|it| &it.id)).chain(next) {
                 access.users.entry(release.clone()).or_default().insert((name.clone(), uid));
             }
         }
         access
     }
 
-    /// The accounts of a service, and of those that it admits.
-    fn of(&self, name: &ServiceName) -> Vec<u32> {
+    /// The accounts of a service, and of the services in its `readable_by`.
+    fn accounts_of(&self, name: &ServiceName) -> Vec<u32> {
         let admitted = self.settings.services.get(name).into_iter().flat_map(|service| &service.readable_by);
         admitted.chain([name]).filter_map(|service| self.accounts.get(service).copied()).collect()
     }
 
-    fn to_release(&self, release: &ReleaseId) -> BTreeSet<u32> {
+    fn release_readers(&self, release: &ReleaseId) -> BTreeSet<u32> {
         let users = self.users.get(release).into_iter().flatten();
-        users.flat_map(|(service, uid)| self.of(service).into_iter().chain([*uid])).collect()
+        users.flat_map(|(service, uid)| self.accounts_of(service).into_iter().chain([*uid])).collect()
     }
 
-    /// The users of a service's current release are one application. An earlier release may have been pushed by mistake.
-    fn to_folders(&self, name: &ServiceName) -> BTreeSet<u32> {
-        let partners =
+    /// The accounts that may read a service's folders. They include the other users of its current release, which
+    /// belong to the same application. Sharing an earlier release does not count: it may have been pushed by mistake.
+    fn folder_readers(&self, name: &ServiceName) -> BTreeSet<u32> {
+        let same_application =
             self.current.get(name).and_then(|release| self.users.get(release)).into_iter().flatten();
         let own = self.users.values().flatten().filter(|(service, _)| service == name);
-        partners.chain(own).map(|(_, uid)| *uid).chain(self.of(name)).collect()
+        same_application.chain(own).map(|(_, uid)| *uid).chain(self.accounts_of(name)).collect()
     }
 }
 
-/// The folders whose names are valid for `T`, without links in their paths.
+/// The subfolders of `dir` whose names parse as `T`, with their canonical paths.
 fn entries<T: std::str::FromStr>(dir: &Path) -> impl Iterator<Item = (T, PathBuf)> + use<T> {
     fs::read_dir(dir).into_iter().flatten().flatten().filter_map(|entry| {
         Some((

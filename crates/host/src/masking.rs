@@ -21,7 +21,7 @@ const MIN_VALUE_BYTES: usize = 8;
 const EDGE_BYTES: usize = 4;
 /// Shorter excerpts cannot have been truncated.
 const UNCUT_BYTES: usize = 200;
-/// The limit for values that no file has any more. Current values have none.
+/// The limit on the total size of remembered values that are no longer in any file. Current values are not limited.
 const MAX_ROTATED_BYTES: usize = 1 << 20;
 
 /// The masks of each service. They are kept apart: a program could guess another service's secret from what is masked in its own output.
@@ -37,10 +37,10 @@ impl ServiceMasks {
 
 /// The secret values of one service. Clones share them.
 #[derive(Clone, Default)]
-pub struct Masks(Arc<Mutex<Known>>);
+pub struct Masks(Arc<Mutex<MaskState>>);
 
 #[derive(Default)]
-struct Known {
+struct MaskState {
     current: BTreeMap<PathBuf, Vec<String>>,
     /// Newest first.
     rotated: VecDeque<String>,
@@ -61,7 +61,7 @@ impl Masks {
     }
 
     /// Adds the current values of these files, and returns all values seen so far.
-    pub fn with(&self, files: &[EnvironmentFile]) -> Arc<Mask> {
+    pub fn add_files(&self, files: &[EnvironmentFile]) -> Arc<Mask> {
         // Read each file separately: a value that a later file overrides is secret too, and a broken file must not
         // hide the others.
         for file in files {
@@ -76,7 +76,7 @@ impl Masks {
     }
 }
 
-impl Known {
+impl MaskState {
     fn update(&mut self, file: PathBuf, values: Vec<String>) {
         for (_, old) in self.current.extract_if(.., |path, _| *path == file || !path.exists()) {
             old.into_iter().for_each(|value| self.rotated.push_front(value));
@@ -116,17 +116,18 @@ impl Mask {
 
     /// Masks text that may have been truncated.
     pub fn excerpt(&self, text: &str) -> String {
-        self.apply(text, UNCUT_BYTES <= text.len())
+        self.apply(text, text.len() >= UNCUT_BYTES)
     }
 
     /// Masks text. If `is_cut` is set, also masks a partial value at either end.
     pub fn apply(&self, text: &str, is_cut: bool) -> String {
-        let (mut masked, mut done) = (String::new(), 0);
+        let mut masked = String::new();
+        let mut offset = 0;
         for range in self.find(text, is_cut) {
-            masked.extend([&text[done..range.start], MASK]);
-            done = range.end;
+            masked.extend([&text[offset..range.start], MASK]);
+            offset = range.end;
         }
-        masked + &text[done..]
+        masked + &text[offset..]
     }
 
     /// The values that `other` does not have, if there are any.
@@ -145,9 +146,9 @@ impl Mask {
         };
         if is_cut {
             // A cut within a character leaves replacement characters.
-            let is_debris = |letter| letter == char::REPLACEMENT_CHARACTER || letter == '\n';
-            let start = text.len() - text.trim_start_matches(is_debris).len();
-            let edges = self.parts.iter().flat_map(|value| edges(text.trim_matches(is_debris), value));
+            let is_cut_artifact = |letter| letter == char::REPLACEMENT_CHARACTER || letter == '\n';
+            let start = text.len() - text.trim_start_matches(is_cut_artifact).len();
+            let edges = self.parts.iter().flat_map(|value| edges(text.trim_matches(is_cut_artifact), value));
             found.extend(edges.map(|range| start + range.start..start + range.end));
         }
         merge(found)

@@ -1,4 +1,5 @@
-//! Blocks a service's user, and the ids of its images, from EC2's metadata service, and so from the instance's credentials, with an nftables rule.
+//! Blocks a service from EC2's metadata service, and so from the instance's credentials. An nftables rule matches the
+//! service's user and the user ids of its containers.
 //!
 //! The rule has its own table, which other firewalls leave alone unless they flush everything. It is reinstalled
 //! periodically for that case.
@@ -44,7 +45,8 @@ impl MetadataRule {
         dir: &Path,
     ) -> Option<Self> {
         let user = programs.user.clone().filter(|_| programs.metadata == Some(false));
-        let (table, script) = (format!("inet deployinator-{service}"), dir.join(SCRIPT));
+        let table = format!("inet deployinator-{service}");
+        let script = dir.join(SCRIPT);
         let images = Images::of(state, service);
         (user.is_some() || script.exists()).then(|| Self {
             table,
@@ -108,7 +110,8 @@ impl MetadataRule {
         );
         for ids in self.images.all_ids() {
             for address in ["ip daddr 169.254.169.254", "ip6 daddr fd00:ec2::254"] {
-                let (first, last) = (ids.start, ids.end - 1);
+                let first = ids.start;
+                let last = ids.end - 1;
                 script += &format!("add rule {table} metadata {address} meta skuid {first}-{last} reject\n");
             }
         }

@@ -18,9 +18,10 @@ pub fn removed(settings: &Settings) -> impl Iterator<Item = (String, PathBuf)> {
     named.filter(|(name, _)| !settings.services.keys().any(|known| known.as_str() == name))
 }
 
-/// Frees the check ports of removed services. One that still runs keeps its responder, and so its place in the balancer.
+/// Stops the check responders of removed services, to free their ports. A removed service that is still running keeps
+/// its responder, so that it stays in the balancer.
 pub fn retire_responders(settings: &Settings) {
-    for (_, dir) in removed(settings).filter(|(_, dir)| running(dir).is_none()) {
+    for (_, dir) in removed(settings).filter(|(_, dir)| running_pid(dir).is_none()) {
         crate::responder::retire(&dir);
     }
 }
@@ -28,13 +29,13 @@ pub fn retire_responders(settings: &Settings) {
 /// One message for each removed service, with the command that deletes it.
 pub fn notices(settings: &Settings) -> Vec<String> {
     let notice =
-        |(name, dir): (String, PathBuf)| orphan_notice::text(&name, &settings.agent.host, running(&dir));
+        |(name, dir): (String, PathBuf)| orphan_notice::text(&name, &settings.agent.host, running_pid(&dir));
     let mut notices: Vec<String> = removed(settings).map(notice).collect();
     notices.sort();
     notices
 }
 
-fn running(dir: &Path) -> Option<u32> {
+fn running_pid(dir: &Path) -> Option<u32> {
     keepers(dir).iter().find_map(|keeper| supervisor::running_service(keeper))
 }
 

@@ -12,19 +12,19 @@ pub(crate) const RUNNING: &str = "/proc/self/exe";
 const DELETED: &[u8] = b" (deleted)";
 
 /// The file that this program was started from, or its replacement. Falls back to `/proc/self/exe` if neither exists.
-pub fn this() -> PathBuf {
+pub fn current_exe() -> PathBuf {
     std::env::current_exe().ok().and_then(|reported| file(&reported)).unwrap_or_else(|| RUNNING.into())
 }
 
 /// The executable for keepers and check responders: `deployinatord-keeper` if it is installed, or else this program.
 pub(crate) fn keeper() -> PathBuf {
-    beside("deployinatord-keeper").unwrap_or_else(this)
+    sibling("deployinatord-keeper").unwrap_or_else(current_exe)
 }
 
 /// The program with this name in the same directory as this one, if there is one.
-fn beside(name: &str) -> Option<PathBuf> {
+fn sibling(name: &str) -> Option<PathBuf> {
     let reported = std::env::current_exe().ok()?;
-    Some(reported.with_file_name(name)).filter(|beside| beside.is_file())
+    Some(reported.with_file_name(name)).filter(|path| path.is_file())
 }
 
 /// Resolves a path that the kernel reports to an existing file.

@@ -24,7 +24,7 @@ use crate::{
     orphans, responder, runs, secrets, state_file::FileError, store::HostStore, wiring, writable,
 };
 
-/// How long commands of `run` may take to end, beyond the service's grace period.
+/// How long commands started with the `run` command may take to end, beyond the service's grace period.
 const RUN_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -112,11 +112,11 @@ fn unshared_releases(
     let mut staged = Isolation::lock(&directories(settings).releases).users();
     staged.retain(|_, users| users.contains_key(service));
     let own: BTreeSet<_> =
-        assigned.releases.iter().chain(ledger.ran()).chain(staged.keys()).cloned().collect();
+        assigned.releases.iter().chain(ledger.release_history()).chain(staged.keys()).cloned().collect();
 
     let mut needed = runs::releases_in_use(&settings.agent.state_dir).map_err(RemovalError::Runs)?;
     needed.extend(assigned.keep.iter().cloned());
-    // The fleet does not know what these run.
+    // Also keep the releases of other removed services, which may still be running unknown to the fleet.
     for (_, dir) in orphans::removed(settings).filter(|(name, _)| name != service.as_str()) {
         needed.extend(ledger::load(&dir)?.releases().map(|release| release.id.clone()));
     }

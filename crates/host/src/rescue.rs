@@ -43,7 +43,7 @@ async fn rescue_one(
     let ledger = ledger::load(&dir).map_err(|error| message(&error))?;
     let Some(release) = ledger.last_served() else { return Ok(false) };
     let definition = Definition::of(release, service, &configured.host_keys)?;
-    let configured = &configured.placed(&definition);
+    let configured = &configured.with_placement(&definition);
     if let Some(responder) = crate::responder::open(configured, &dir, &ledger, false) {
         responder.set_default_probe(definition.probe);
         if let Err(fault) = responder.start().await {
@@ -63,7 +63,7 @@ async fn rescue_one(
         .map_err(|it| message(&it))?;
     let world = worlds.second.as_ref().filter(|_| ledger.front() == Side::B).unwrap_or(&worlds.first);
     let observed = world.supervisor.observe().await.map_err(|error| message(&error))?;
-    let observed = observed.of(ledger.front());
+    let observed = observed.side(ledger.front());
     let folder =
         configured.programs.working_directory.clone().unwrap_or_else(|| world.resolver().root(release));
     if !observed.nothing_runs() || runs_unrecorded(service, &folder) {
@@ -80,9 +80,11 @@ async fn rescue_one(
     Ok(true)
 }
 
-/// Detects a process whose keeper was killed before it could write its record, so that the next keeper does not know of it.
+/// Whether the service has a process that no keeper knows about. That happens if a keeper is killed after starting the
+/// process, but before recording it.
 fn runs_unrecorded(service: &ServiceName, folder: &Path) -> bool {
-    let (variable, folder) = (format!("DEPLOYINATOR_SERVICE={service}"), folder.canonicalize().ok());
+    let variable = format!("DEPLOYINATOR_SERVICE={service}");
+    let folder = folder.canonicalize().ok();
     fs::read_dir("/proc").into_iter().flatten().flatten().map(|process| process.path()).any(|process| {
         let environment = || fs::read(process.join("environ")).unwrap_or_default();
         fs::read_link(process.join("cwd")).ok() == folder

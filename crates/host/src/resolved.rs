@@ -25,12 +25,13 @@ pub(crate) struct ResolvedService {
     pub(crate) release: Release,
     /// The release's files in the store.
     pub(crate) staged: PathBuf,
-    /// Without the keys that the host sets.
+    /// The release's definition of the service, without the keys that the host's configuration overrides.
     pub(crate) definition: Definition,
     pub(crate) tasks: Tasks,
-    /// The host's, completed by the definition and the image. The release's secrets are the last environment file.
+    /// The host's settings, completed by the definition and the image. The last environment file has the release's
+    /// secrets.
     pub(crate) programs: Programs,
-    /// Those of the image, the manifest and the host. Environment files override them.
+    /// The variables of the image, the manifest and the host. Environment files override them.
     pub(crate) variables: BTreeMap<String, String>,
     pub(crate) runtime: Runtime,
 }
@@ -40,7 +41,7 @@ pub(crate) struct ResolvedService {
 pub(crate) enum Runtime {
     /// `root` is the staged release, or its mirror if it has writable folders or assets. A start creates the mirror.
     Host { root: PathBuf },
-    /// Any image, with or without the key `container`.
+    /// The release is an image, whether or not its definition sets `container`.
     Container(Box<Image>),
 }
 
@@ -69,7 +70,7 @@ pub(crate) enum ResolveError {
 /// The host's part of a service, which is the same for all releases.
 #[derive(Debug, Clone)]
 pub(crate) struct Resolver {
-    /// Without a name, definitions, images and secrets are ignored.
+    /// The service's name. If `None`, the release's definition, image and secrets are ignored.
     pub(crate) service: Option<ServiceName>,
     pub(crate) host_keys: BTreeSet<String>,
     pub(crate) programs: Programs,
@@ -84,13 +85,13 @@ impl Resolver {
             service: Some(name.clone()),
             host_keys: configured.host_keys.clone(),
             programs: configured.programs.clone(),
-            variables: environment::of(&settings.agent.host, name, configured),
+            variables: environment::common_variables(&settings.agent.host, name, configured),
             release_variables: ReleaseVariables::new(settings, name, configured),
             directories: checks::service::directories(settings),
         }
     }
 
-    /// Resolves the release whose files are in `staged`. It only reads.
+    /// Resolves the release whose files are in `staged`. Writes nothing.
     pub(crate) fn resolve(&self, release: &Release, staged: &Path) -> Result<ResolvedService, ResolveError> {
         let host = self.host_only(release);
         let mut definition = self.definition(release)?;
@@ -121,7 +122,7 @@ impl Resolver {
         })
     }
 
-    /// The service for the host's own programs, which take nothing from the release but its secrets.
+    /// Resolves the service for running programs that belong to the host. Only the secrets come from the release.
     pub(crate) fn host_only(&self, release: &Release) -> ResolvedService {
         let mut programs = self.programs.clone();
         if let (Some(service), Some(version)) = (&self.service, release.secrets) {
@@ -180,7 +181,7 @@ impl Resolver {
 }
 
 impl ResolvedService {
-    /// The program and its arguments. On the host, call it once the mirror exists.
+    /// The program and its arguments. For a release that runs in a mirror, the mirror must already exist.
     pub(crate) fn argv(&self, program: Program<'_>) -> Result<Vec<String>, CommandError> {
         let command = self.command(program);
         match &self.runtime {
@@ -198,23 +199,23 @@ impl ResolvedService {
             Program::Serve => self.programs.command.as_deref().or(self.definition.command.as_deref()),
             Program::Migrate => self.tasks.migrate.as_deref(),
             Program::Contract => self.tasks.contract.as_deref(),
-            Program::Other(words) => Some(words),
+            Program::Other(args) => Some(args),
         }
     }
 
     fn argv_on_host(&self, root: &Path, program: Program<'_>) -> Vec<String> {
-        let words = self.command(program).unwrap_or_default();
-        let path = match (program, words.first()) {
+        let args = self.command(program).unwrap_or_default();
+        let path = match (program, args.first()) {
             (Program::Serve, None) => root.join("bin/serve"),
             (Program::Migrate, None) => root.join("bin/migrate"),
             (Program::Contract, None) => root.join("bin/contract"),
             (Program::Serve, Some(name)) if self.programs.command.is_some() => root.join(name),
             (Program::Other(_), Some(name)) if name.contains('/') => root.join(name),
             // The child searches `PATH`, after it has changed its user.
-            (Program::Other(_), _) => return words.to_vec(),
+            (Program::Other(_), _) => return args.to_vec(),
             (_, Some(name)) => checks::defined_program(root, name),
         };
-        [path.display().to_string()].into_iter().chain(words.iter().skip(1).cloned()).collect()
+        [path.display().to_string()].into_iter().chain(args.iter().skip(1).cloned()).collect()
     }
 
     pub(crate) fn working_directory(&self) -> PathBuf {

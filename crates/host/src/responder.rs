@@ -8,11 +8,11 @@ use supervisor::responder::{self, Options, ResponderClient, Settings};
 
 use crate::own_program;
 
-/// The responder's directory, in that of its service.
+/// The responder's subdirectory in its service's directory.
 const DIRECTORY: &str = "responder";
 
-/// The responder of the service whose directory is `dir`. If its balancer is of another kind, a leftover responder is stopped.
-/// `is_site` only affects what `status` reports.
+/// Opens the responder of the service whose directory is `dir`. If the service has no `check` balancer, stops any
+/// leftover responder and returns `None`. `is_site` only affects what `status` reports.
 pub fn open(
     configured: &config::Service,
     dir: &Path,
@@ -65,26 +65,26 @@ pub(crate) fn retire(dir: &Path) {
 }
 
 /// Whether only the agent can run this probe.
-pub(crate) fn is_reported(spec: &ProbeSpec) -> bool {
+pub(crate) fn is_agent_probe(spec: &ProbeSpec) -> bool {
     matches!(spec, ProbeSpec::Command { .. } | ProbeSpec::Grpc { .. })
 }
 
 /// A prober that tells the responder the results of command and gRPC probes.
-pub(crate) struct Reporting<P> {
+pub(crate) struct ReportingProber<P> {
     pub(crate) prober: P,
     pub(crate) responder: Option<Arc<ResponderClient>>,
 }
 
 #[ports::async_trait]
-impl<P: Prober> Prober for Reporting<P> {
+impl<P: Prober> Prober for ReportingProber<P> {
     async fn probe(&self, spec: &ProbeSpec, address: SocketAddr) -> Result<(), ProbeFailure> {
         let result = self.prober.probe(spec, address).await;
-        if let Some(responder) = self.responder.as_ref().filter(|_| is_reported(spec)) {
+        if let Some(responder) = self.responder.as_ref().filter(|_| is_agent_probe(spec)) {
             match &result {
-                Ok(()) => responder.probed(address.port(), None).await,
+                Ok(()) => responder.report_probe(address.port(), None).await,
                 // The probe's output may contain secrets, and only the agent masks them.
                 Err(ProbeFailure::Failed(_)) => {
-                    responder.probed(address.port(), Some("the probe fails".into())).await;
+                    responder.report_probe(address.port(), Some("the probe fails".into())).await;
                 }
                 Err(ProbeFailure::NotRun(_)) => (),
             }

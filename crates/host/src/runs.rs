@@ -10,7 +10,7 @@ use std::{
 
 use model::{Fence, Incarnation, Release, ReleaseId, Revision, ServiceName, fleet::Assignment, host::Ledger};
 use ports::Fault;
-use supervisor::runs::{self, About, Attachment, Mode, Modes, Request, Run, Status};
+use supervisor::runs::{self, Attachment, Mode, Modes, Request, Run, RunInfo, Status};
 
 use crate::{
     clock,
@@ -30,7 +30,7 @@ pub struct Command {
     /// The run's unique id.
     pub id: String,
     /// The program and its arguments.
-    pub words: Vec<String>,
+    pub argv: Vec<String>,
     /// The authenticated caller.
     pub by: String,
     /// The command's standard streams.
@@ -88,14 +88,15 @@ pub async fn start(
     service: &ServiceName,
     command: Command,
 ) -> Result<(Run, Option<Attachment>), RunError> {
-    let Command { id, words, by, mode, term, modes, utf8, log_limit_bytes, open_files } = command;
-    let (program, arguments) = words.split_first().ok_or(RunError::Empty)?;
-    let state_dir = &world.site.directories.state;
+    let Command { id, argv, by, mode, term, modes, utf8, log_limit_bytes, open_files } = command;
+    let (program, arguments) = argv.split_first().ok_or(RunError::Empty)?;
+    let state_dir = &world.context.directories.state;
     let ledger = ledger::load(&ledger::service_dir(state_dir, service))?;
-    let release = choose_release(&ledger, &world.site.assignments.borrow(), service)?;
+    let release = choose_release(&ledger, &world.context.assignments.borrow(), service)?;
     let root = world.store.verify(&release.id).await?;
     let fence = ledger.fence.unwrap_or(Fence { incarnation: Incarnation::default(), revision: Revision(0) });
-    let mut launch = world.describe(fence, &release, root, Purpose::Command(program, arguments)).await?;
+    let mut launch =
+        world.prepare_launch(fence, &release, root, Purpose::Command(program, arguments)).await?;
     launch.environment.insert("DEPLOYINATOR_RUN".into(), id.clone());
     launch.environment.extend(term.map(|term| ("TERM".into(), term)));
     if utf8 {
@@ -104,12 +105,12 @@ pub async fn start(
     }
 
     let parent = dir(state_dir, service);
-    make_room(&parent, |about| about.job.is_none().then_some(about.detached))?;
+    make_room(&parent, |info| info.job.is_none().then_some(info.detached))?;
     let run = Run::at(parent.join(id));
-    let about = About {
+    let info = RunInfo {
         release: release.id,
         secrets: release.secrets,
-        command: words,
+        command: argv,
         by,
         began_ms: clock::wall().0,
         detached: mode == Mode::Detached,
@@ -117,12 +118,12 @@ pub async fn start(
         timeout: None,
     };
     let request = Request { launch, mode, log_limit_bytes, open_files };
-    let attachment = run.start(&own_program::keeper(), about, &request, &modes).await?;
+    let attachment = run.start(&own_program::keeper(), info, &request, &modes).await?;
     Ok((run, attachment))
 }
 
-/// Chooses the serving release. During a downtime there is none, so an operator who checks the database gets the
-/// release being deployed.
+/// Chooses the serving release. During a rollout with downtime no release is serving, so the command runs in the
+/// release being deployed. That lets an operator inspect the database.
 fn choose_release(
     ledger: &Ledger,
     assigned: &Assignment,
@@ -131,23 +132,23 @@ fn choose_release(
     let staged = assigned
         .services
         .get(service)
-        .and_then(|own| own.stage.iter().find(|it| own.staged.contains(&it.id)));
+        .and_then(|assignment| assignment.stage.iter().find(|it| assignment.staged.contains(&it.id)));
     let release = ledger.serving.as_ref().or(staged).ok_or(RunError::NoRelease)?;
     let meets_floor =
         assigned.meets_floor(service, release, ledger.is_idle()).ok_or(RunError::FloorUnknown)?;
-    // A stopped host will start with the current secrets.
+    // If the service is stopped here, use the fleet's current secrets, as its next start will.
     let current = assigned.secrets.get(service).filter(|_| ledger.is_idle() && ledger.serving.is_some());
     let secrets = current.map_or(release.secrets, |it| it.current);
     meets_floor.then(|| release.with_secrets(secrets)).ok_or(RunError::BelowFloor)
 }
 
 /// Deletes the oldest finished runs of each group. Runs without a group are kept.
-fn make_room<G: Ord>(parent: &Path, group_of: impl Fn(&About) -> Option<G>) -> Result<(), RunError> {
+fn make_room<G: Ord>(parent: &Path, group_of: impl Fn(&RunInfo) -> Option<G>) -> Result<(), RunError> {
     let (running, finished): (Vec<_>, Vec<_>) =
         runs::list(parent)?.into_iter().partition(|(_, it)| it.exit.is_none());
     let mut counts = BTreeMap::new();
-    for (run, Status { about, .. }) in finished.iter().rev() {
-        let Some(group) = group_of(about) else { continue };
+    for (run, Status { about: info, .. }) in finished.iter().rev() {
+        let Some(group) = group_of(info) else { continue };
         let count = counts.entry(group).or_insert(0);
         *count += 1;
         if *count > MAX_FINISHED

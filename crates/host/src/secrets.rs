@@ -79,7 +79,7 @@ impl Secrets {
     }
 
     fn with_cache(cache: SecretsFile, source: Arc<dyn SecretSource>, service: &ServiceName) -> Self {
-        let schedule = watch::Sender::new(Schedule::new(cache.wanted.values().map(Secret::whole)));
+        let schedule = watch::Sender::new(Schedule::new(cache.wanted.values().map(Secret::without_key)));
         let reader = Reader { service: service.clone(), source, cache, schedule, wake: Notify::new() };
         Self { reader: Arc::new(reader), task: OnceLock::new() }
     }
@@ -91,7 +91,7 @@ impl Secrets {
     pub(crate) async fn check(&self) -> Result<(), Fault> {
         self.request(MAX_AGE)?;
         self.wait(Instant::now() + FIRST_READ_TIMEOUT, Schedule::is_reading_missing).await;
-        self.reader.schedule.borrow().verdict()
+        self.reader.schedule.borrow().ensure_complete()
     }
 
     /// Refreshes all values, and waits briefly for the refresh. Keeps waiting for missing values as long as reads make
@@ -101,7 +101,7 @@ impl Secrets {
     /// A secret could not be read, and has no cached value.
     pub(crate) async fn before_start(&self) -> Result<(), Fault> {
         let began = Instant::now();
-        self.reader.schedule.send_modify(|schedule| schedule.hurry_until(began + REFRESH_TIMEOUT));
+        self.reader.schedule.send_modify(|schedule| schedule.prioritize_until(began + REFRESH_TIMEOUT));
         self.request(Duration::ZERO)?;
         let missing = || self.reader.schedule.borrow().missing();
         loop {
@@ -115,7 +115,7 @@ impl Secrets {
         if self.reader.schedule.borrow().is_reading() {
             warn!(service = %self.reader.service, "not all secrets were refreshed in time: using cached values for the rest");
         }
-        self.reader.schedule.borrow().verdict()
+        self.reader.schedule.borrow().ensure_complete()
     }
 
     /// Refreshes the values in the background.
@@ -149,8 +149,8 @@ impl Reader {
         let mut next_log = Instant::now();
         loop {
             self.schedule.send_modify(|schedule| {
-                let room = schedule.concurrency().saturating_sub(reads.len());
-                let due = std::iter::from_fn(|| schedule.begin_next()).take(room);
+                let free_slots = schedule.concurrency().saturating_sub(reads.len());
+                let due = std::iter::from_fn(|| schedule.begin_next()).take(free_slots);
                 reads.extend(due.map(|secret| self.read(secret)));
             });
             tokio::select! {
@@ -176,16 +176,16 @@ impl Reader {
     /// Caches the response. Returns a fault only if an older cached value is used instead; callers report faults of
     /// missing values.
     fn finish(&self, secret: &Secret, answer: Result<String, Fault>) -> Option<Fault> {
-        let mut covered = None;
+        let mut fallback_fault = None;
         self.schedule.send_modify(|schedule| {
             let fault = answer.and_then(|text| self.cache.store(secret, &text)).err();
             // A fault does not imply a missing value: it may affect only a variable that is already cached.
             let missing = fault.is_some()
                 && self.cache.missing().map_or(schedule.is_missing(secret), |all| all.contains(secret));
             schedule.finish(secret, fault.as_ref(), missing);
-            covered = fault.filter(|_| !schedule.is_missing(secret));
+            fallback_fault = fault.filter(|_| !schedule.is_missing(secret));
         });
-        covered
+        fallback_fault
     }
 
     fn log(&self, fault: &Fault) {

@@ -1,7 +1,8 @@
-//! Decides which persistent folders the services of an image share. That needs `container = {}`.
+//! Decides which persistent folders the services of an image share. Only services that set `container = {}` share.
 //!
-//! A shared folder stays with the service that has it, and the others get a link in [`Data::shared`]. Their own folders
-//! are left alone, so a release without the key finds them again.
+//! A shared folder stays in the data directory of the service that had it first. The other services that list it, its
+//! *partners* in this module, get a link in [`Data::shared`]. Their own folders are left alone, so a release without
+//! `container` finds them again.
 
 pub(crate) mod obstacles;
 
@@ -22,12 +23,12 @@ use crate::{
     writable::Folders,
 };
 
-/// The services of one release that have the key, with their persistent folders.
+/// The services of one release that set `container`, with their persistent folders.
 #[derive(Default)]
 pub struct Sharing {
     /// In the manifest's order.
     services: Vec<(ServiceName, Vec<PathBuf>)>,
-    /// Unknown until the image is staged.
+    /// The image's working directory. Unknown until the image is staged.
     working_directory: Option<PathBuf>,
     application: Option<ApplicationName>,
 }
@@ -51,8 +52,8 @@ impl Sharing {
         Self { application: release.application().cloned(), ..Self::from_records(release.services()) }
     }
 
-    /// A manifest can name any service, including one of another application. So only those count that have unpacked
-    /// the release, or that are in `pushed`.
+    /// Reads the sharing from a staged release. A manifest can name any service, even one of another application, so a
+    /// service counts only if it has unpacked the release or is in `pushed`.
     pub(crate) fn staged(state: &Path, release: &ReleaseId, pushed: &[ServiceName]) -> io::Result<Self> {
         let root = images::staged(state, release.as_str());
         let manifest = manifest::read(&root, None).map_err(io::Error::other)?;
@@ -86,7 +87,7 @@ impl Sharing {
         users.filter(|(_, name)| *name != service).collect()
     }
 
-    /// The services that need the same ids as `service`: itself, its partners, and theirs.
+    /// The services that need the same user ids as `service`: itself and, transitively, all that share folders with it.
     pub(crate) fn group(&self, service: &ServiceName) -> Vec<&ServiceName> {
         let mut found = BTreeSet::new();
         let mut pending = vec![service];
@@ -101,7 +102,7 @@ impl Sharing {
     /// The owners of the shared folders that exist already.
     pub(crate) fn owners(&self, state: &Path, service: &ServiceName) -> Vec<u32> {
         let names = self.folders_of(service);
-        // A partner that is not in this push still needs the folder's owners.
+        // If the serving release shares a folder, keep its owner: a service outside this push may still use it.
         let before = serving(state, service).filter(|_| !self.is_other_application(state, service));
         let has_partners = before.is_some_and(|before| !Self::of(&before).partners(service).is_empty());
         let paths = names.iter().filter_map(|folder| {
@@ -115,14 +116,14 @@ impl Sharing {
         paths.filter_map(|path| Some(path.metadata().ok()?.uid())).collect()
     }
 
-    /// Only names can tell applications apart.
+    /// Whether the service runs another application. That is known only if both applications have a name.
     fn is_other_application(&self, state: &Path, service: &ServiceName) -> bool {
         let ledger = ledger_of(state, service);
         let theirs = ledger.front_release().and_then(Release::application);
         self.application.as_ref().zip(theirs).is_some_and(|(own, theirs)| own != theirs)
     }
 
-    /// The folder that all users of `folder` are to get. `None` if it is not shared, or none of them has it yet.
+    /// The host path that all services listing `folder` will share. `None` if it is not shared, or does not exist yet.
     pub(crate) fn locate(
         &self,
         state: &Path,
@@ -135,7 +136,7 @@ impl Sharing {
             let data = self.data(state, user);
             linked.extend(data.shared_target(self.folders_of(user), name));
             let path = data.locate(self.folders_of(user), name);
-            // A directory release shares a folder by a link in its place.
+            // With a directory release, the service's own folder may itself be a link to another service's.
             own.push(data::link_to_other_service(state, &path).unwrap_or(path));
         }
         if linked.is_empty() && self.users(folder).all(|(user, _)| user == service) {
@@ -184,7 +185,7 @@ impl Sharing {
         self.services.iter().find(|(name, _)| name == service).map_or(&[], |(_, folders)| folders)
     }
 
-    /// The services that name `folder`, each with its spelling.
+    /// The services that list `folder`, each with the path as its definition writes it, relative or absolute.
     fn users<'a>(&'a self, folder: &'a Path) -> impl Iterator<Item = (&'a ServiceName, &'a PathBuf)> {
         let base = self.working_directory.as_deref().unwrap_or(Path::new(""));
         self.services.iter().filter_map(move |(service, names)| {
@@ -210,7 +211,8 @@ fn serving(state: &Path, service: &ServiceName) -> Option<Release> {
     ledger_of(state, service).serving
 }
 
-/// Restarts and rollbacks must go ahead, with the folders that the release had.
+/// Whether the service runs or has run the release. If so, a conflict between folders must not block the restart or
+/// rollback, and the service keeps its existing folders.
 fn has_run(state: &Path, service: &ServiceName, release: &ReleaseId) -> bool {
     is_serving(state, service, release) || ledger_of(state, service).served_before.contains(release)
 }
@@ -219,7 +221,8 @@ fn is_serving(state: &Path, service: &ServiceName, release: &ReleaseId) -> bool 
     serving(state, service).is_some_and(|serving| serving.id == *release)
 }
 
-/// Names the data that the service will no longer see, because the release adds the key. The text follows the host's name.
+/// Names the data that the service will no longer see, because the release adds `container`. The warning is printed
+/// after the host's name.
 #[must_use]
 pub fn key_change_warning(state: &Path, service: &ServiceName, release: &Release) -> Option<String> {
     let before = Definition::of(&serving(state, service)?, service, &BTreeSet::new()).ok()?;
@@ -230,6 +233,6 @@ pub fn key_change_warning(state: &Path, service: &ServiceName, release: &Release
     Some(format!(
         "keeps the files that {service} wrote in a former persistent folder in {}. With container = {{}}, {service} \
          does not see them, and loses new ones at each start. To keep new files, list the folder under persistent",
-        Data::of(state, service).kept()?.display()
+        Data::of(state, service).retained_dir()?.display()
     ))
 }

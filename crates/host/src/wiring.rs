@@ -23,17 +23,17 @@ use tokio::sync::watch;
 use crate::{
     checks::service as checks,
     driver::{
-        DefinedChecks, Definitions, MakeProber, ProbeContext, ReadSettings, Select, Site, StagingProgress,
-        World, Worlds,
+        DefinedChecks, Definitions, MakeProber, ProbeContext, ReadSettings, Select, SideContext,
+        StagingProgress, World, Worlds,
     },
     environment,
-    instances::{self, Balancers, Count, OnSide, Probers, Selection, Supervisors},
+    instances::{self, Balancers, Count, Probers, Selection, SideSupervisor, Supervisors},
     masking::ServiceMasks,
     metadata_firewall::MetadataRule,
     own_program,
-    responder::Reporting,
+    responder::ReportingProber,
     secrets::{self, Secrets},
-    signatures::{Guard, Guarded},
+    signatures::{Guard, GuardedStore},
     state_file::FileError,
     store::HostStore,
 };
@@ -107,9 +107,9 @@ pub fn build(
     let second =
         port.map(|port| SideSettings::open(Side::B, at_port(configured, port), instances::beside_dir(dir)));
     let worlds = worlds(host_context, service, &first, second.transpose()?.as_ref(), (guard, ledger), wiring);
-    worlds.first.follow(ledger);
+    worlds.first.track_releases(ledger);
     let setup = Setup {
-        headful: worlds.first.balancer.is_some(),
+        has_balancer: worlds.first.balancer.is_some(),
         probe: worlds.first.is_probed(),
         notifies_ready: worlds.first.notifies(),
         instances: u32::from(configured.instances),
@@ -151,7 +151,7 @@ impl SideSettings {
     /// Every port that the side may register or deregister.
     fn ports(&self) -> std::ops::Range<usize> {
         let first = usize::from(self.configured.address.port());
-        first..first + self.count.reach()
+        first..first + self.count.upper_bound()
     }
 
     fn open(side: Side, configured: config::Service, dir: PathBuf) -> Result<Self, FileError> {
@@ -167,13 +167,14 @@ fn worlds(
     (guard, ledger): (Option<Guard>, &Ledger),
     wiring: &Wiring,
 ) -> Worlds {
-    let (host, configured) = (&host_context.settings.agent.host, &first.configured);
+    let host = &host_context.settings.agent.host;
+    let configured = &first.configured;
     let secrets = secrets_of(host_context, service, configured);
     let environment_files =
         secrets::environment_files(&host_context.settings.agent.state_dir, service, configured);
     let masks = host_context.masks.of(service);
-    masks.with(&environment_files);
-    masks.with(&secrets::store::Store::of(&host_context.settings.agent.state_dir, service).files());
+    masks.add_files(&environment_files);
+    masks.add_files(&secrets::store::Store::of(&host_context.settings.agent.state_dir, service).files());
     let programs = config::Programs { environment_files, ..configured.programs.clone() };
     let metadata = MetadataRule::of(service, &programs, &host_context.settings.agent.state_dir, &first.dir)
         .map(Arc::new);
@@ -184,7 +185,7 @@ fn worlds(
         wiring.assignments.clone(),
         wiring.peers.clone(),
     );
-    let store = Arc::new(Guarded { store, guard });
+    let store = Arc::new(GuardedStore { store, guard });
     let keepers = |SideSettings { configured, dir, count, .. }: &SideSettings| {
         let keeper = |instance| {
             keeper(
@@ -197,7 +198,7 @@ fn worlds(
         Supervisors::new(keeper, count.clone(), configured.address.port())
     };
     let first_keepers = keepers(first);
-    let supervisor = OnSide::new(first_keepers.select(Selection::default()), second.map(keepers));
+    let supervisor = SideSupervisor::new(first_keepers.select(Selection::default()), second.map(keepers));
     let definitions = Definitions {
         service: Some(service.clone()),
         host_keys: configured.host_keys.clone(),
@@ -207,23 +208,24 @@ fn worlds(
     };
     let is_balancer_usable = Arc::default();
     let world = |settings @ SideSettings { side, configured, dir, .. }: &SideSettings| {
-        let mut environment = environment::of(host, service, configured);
+        let mut environment = environment::common_variables(host, service, configured);
         if second.is_some() {
             environment.insert("DEPLOYINATOR_SIDE".into(), if *side == Side::A { "a" } else { "b" }.into());
         }
         let instances = InstanceAdapters::new(settings, host, (&environment, &programs), wiring);
         let directories = checks::directories(host_context.settings);
-        let mut site = Site::new(directories.releases, directories.state, checks::addresses(configured));
-        site.release_variables =
+        let mut context =
+            SideContext::new(directories.releases, directories.state, checks::addresses(configured));
+        context.release_variables =
             environment::ReleaseVariables::new(host_context.settings, service, configured);
-        site.is_balancer_usable = Arc::clone(&is_balancer_usable);
-        site.assignments = wiring.assignments.clone();
-        (site.side, site.keepers) = (*side, configured.programs.holds_socket.then(|| dir.clone()));
+        context.is_balancer_usable = Arc::clone(&is_balancer_usable);
+        context.assignments = wiring.assignments.clone();
+        (context.side, context.keepers) = (*side, configured.programs.holds_socket.then(|| dir.clone()));
         let world = Arc::new(World {
             address: configured.address,
             balancer: instances.balancer(Selection::default()),
             store: store.clone(),
-            supervisor: Arc::new(supervisor.on(*side)),
+            supervisor: Arc::new(supervisor.for_side(*side)),
             prober: instances.prober(Selection::default()),
             last_checks: settings.count.last_checks.clone(),
             responder: wiring.responder.clone(),
@@ -239,7 +241,7 @@ fn worlds(
             },
             staging: StagingProgress::default(),
             preverification: Arc::default(),
-            site: Arc::new(site),
+            context: Arc::new(context),
             selected: Selection::default(),
             cgroups: host_context.cgroups.clone(),
         });
@@ -255,7 +257,7 @@ fn worlds(
 struct InstanceAdapters {
     balancers: Option<Balancers>,
     target: Target,
-    probers: Probers<Reporting<probe::ServiceProber>>,
+    probers: Probers<ReportingProber<probe::ServiceProber>>,
     probe: Option<ProbeSpec>,
 }
 
@@ -317,7 +319,9 @@ fn secrets_of(
 }
 
 fn make_prober(SideSettings { configured, count, .. }: &SideSettings, wiring: &Wiring) -> MakeProber {
-    let (configured, count, responder) = (configured.clone(), count.clone(), wiring.responder.clone());
+    let configured = configured.clone();
+    let count = count.clone();
+    let responder = wiring.responder.clone();
     Arc::new(move |selected, context| {
         Arc::new(probers(&configured, &count, responder.as_ref(), context).select(selected))
     })
@@ -328,9 +332,11 @@ fn probers(
     count: &Arc<Count>,
     responder: Option<&Arc<ResponderClient>>,
     context: &ProbeContext,
-) -> Probers<Reporting<probe::ServiceProber>> {
-    let reporting =
-        |instance| Reporting { prober: prober(configured, instance, context), responder: responder.cloned() };
+) -> Probers<ReportingProber<probe::ServiceProber>> {
+    let reporting = |instance| ReportingProber {
+        prober: prober(configured, instance, context),
+        responder: responder.cloned(),
+    };
     Probers::new(reporting, count.clone())
 }
 
@@ -359,7 +365,7 @@ pub(crate) fn keeper(
     KeeperClient::new(supervisor::Options {
         dir,
         keeper_command: command.into(),
-        otherwise: Some(own_program::RUNNING.into()),
+        fallback: Some(own_program::RUNNING.into()),
         program: Some(program),
         service: service.clone(),
         log_limit_bytes,

@@ -1,7 +1,7 @@
 //! Gives a service writable folders below its release's root, and a home directory.
 //!
-//! Releases are read-only and shared between services, so such a service runs in a *mirror* of its release: hard links
-//! to the files, or copies, around folders of its own. Symbolic links to the files would not do, because frameworks
+//! Releases are read-only and shared between services, so such a service runs in a *mirror* of its release: a tree of
+//! hard links or copies of the files, plus its own writable folders. Symbolic links would not work, because frameworks
 //! find their root by resolving them. Mounts would need root, and would hide the folders from cron and web servers.
 //!
 //! The agent may be root, so it never writes below a folder that the service can write to. It fills each one under a
@@ -65,9 +65,10 @@ pub(crate) fn remove_mirrors(
     let mirrors = mirrors.filter(|entry| entry.file_name() != assets::FOLDER);
     let unused = mirrors.filter(|mirror| !keep.iter().any(|id| mirror.file_name() == id.as_str()));
     let data = Data::of(state, service);
-    // One that has a mount point must not keep the others.
-    let results: Vec<_> =
-        unused.map(|mirror| data.rescue(&mirror.path()).and_then(|()| remove_tree(&mirror.path()))).collect();
+    // A mirror with a mount point cannot be removed, but must not prevent the removal of the others.
+    let results: Vec<_> = unused
+        .map(|mirror| data.preserve_mirror(&mirror.path()).and_then(|()| remove_tree(&mirror.path())))
+        .collect();
     results.into_iter().collect()
 }
 
@@ -85,34 +86,39 @@ impl Folders<'_> {
         }
         let mirror = mirror_of(self.state, self.service, &release.id);
         Self::create_parents(&mirror)?;
-        let own: Vec<&PathBuf> = definition.writable.iter().chain(&definition.persistent).collect();
-        self.link_files(root, &mirror, &own)?;
+        let service_folders: Vec<&PathBuf> =
+            definition.writable.iter().chain(&definition.persistent).collect();
+        self.link_files(root, &mirror, &service_folders)?;
         self.admit_to_parent()?;
         self.link_aliases(definition);
         for folder in &definition.persistent {
             self.create_persistent(release, root, folder, definition)?;
         }
-        let is_outermost =
-            |folder: &&&PathBuf| !own.iter().any(|outer| outer != *folder && folder.starts_with(outer));
-        for folder in own.iter().filter(is_outermost) {
+        let is_outermost = |folder: &&&PathBuf| {
+            !service_folders.iter().any(|outer| outer != *folder && folder.starts_with(outer))
+        };
+        for folder in service_folders.iter().filter(is_outermost) {
             let path = mirror.join(folder);
             create_below(&mirror, folder.parent().unwrap_or(Path::new("")))?;
             if definition.persistent.contains(folder) {
-                replace_link(&self.locate(definition, folder), &path).map_err(at(&path))?;
+                replace_link(&self.locate(definition, folder), &path).map_err(with_path(&path))?;
                 if !path.is_symlink() {
-                    return Err(at(&path)(io::Error::other(
+                    return Err(with_path(&path)(io::Error::other(
                         "a folder has replaced the link to the persistent data; move it away",
                     )));
                 }
                 continue;
             }
-            let is_usable = path.metadata().is_ok_and(|found| self.uid() == 0 || found.uid() == self.uid());
-            let moved = self.keep_existing(&path, folder, &release.id, definition);
+            let is_usable =
+                path.metadata().is_ok_and(|metadata| self.uid() == 0 || metadata.uid() == self.uid());
+            let moved = self.retain_existing(&path, folder, &release.id, definition);
             if !is_usable {
                 moved?;
-                let place = self.place_writable(&path, folder, &release.id, definition)?;
-                if !place.exists() {
-                    self.create_own(&place, |draft| self.fill_writable(draft, root, folder, definition))?;
+                let location = self.place_writable(&path, folder, &release.id, definition)?;
+                if !location.exists() {
+                    self.create_service_folder(&location, |draft| {
+                        self.fill_writable(draft, root, folder, definition)
+                    })?;
                 }
             }
         }
@@ -126,7 +132,7 @@ impl Folders<'_> {
         self.data()
             .obstacle(&definition.persistent)
             .or_else(shared)
-            .or_else(|| self.foreign_folder(definition))
+            .or_else(|| self.ownership_obstacle(definition))
     }
 
     /// A home directory for an account that has none.
@@ -135,7 +141,7 @@ impl Folders<'_> {
         let home = self.state.join(HOMES).join(self.service.as_str()).join(self.uid().to_string());
         if !home.exists() {
             Self::create_parents(&home)?;
-            self.create_own(&home, |_| Ok(()))?;
+            self.create_service_folder(&home, |_| Ok(()))?;
         }
         Ok(home)
     }
@@ -157,42 +163,48 @@ impl Folders<'_> {
         self.data().locate_for(definition, folder)
     }
 
-    /// Links each name to the folder that it has adopted, so that later releases and operators find it there.
+    /// If a persistent folder is stored under another name than the definition uses, adds a link with the definition's
+    /// name, so that later releases and operators find it there.
     fn link_aliases(&self, definition: &Definition) {
         for folder in &definition.persistent {
-            let own = self.data().path_of(folder);
+            let alias = self.data().path_of(folder);
             let stored = self.data().locate(&definition.persistent, folder);
-            if stored != own {
-                // The link may exist. Without it the folder is found too, so a full disk need not fail the start.
-                let _ = symlink(stored.file_name().unwrap_or_default(), own);
+            if stored != alias {
+                // Ignore errors: the link may already exist, and it is optional, so a full disk need not fail a start.
+                let _ = symlink(stored.file_name().unwrap_or_default(), alias);
             }
         }
     }
 
-    /// Moves a writable folder out of the mirror if it now covers a former persistent one, as after a rollback. If that fails,
-    /// the service can still use it in place.
-    fn keep_existing(
+    /// Moves a writable folder out of the mirror if it covers a path that used to be persistent, as after a rollback.
+    /// Its data then outlives the mirror. If the move fails, the service can still use the folder in place.
+    fn retain_existing(
         &self,
         path: &Path,
         folder: &Path,
         release: &ReleaseId,
         definition: &Definition,
     ) -> io::Result<()> {
-        let Some(found) = path.symlink_metadata().ok().filter(Metadata::is_dir) else { return Ok(()) };
-        let Some(kept) = self.data().kept_writable(&definition.persistent, folder, release) else {
+        let Some(metadata) = path.symlink_metadata().ok().filter(Metadata::is_dir) else { return Ok(()) };
+        let Some(retained) = self.data().retained_writable(&definition.persistent, folder, release) else {
             return Ok(());
         };
-        Self::create_parents(&kept)?;
-        let kept = kept.with_added_extension(found.uid().to_string());
-        // Other accounts can reach the new location.
-        fs::set_permissions(path, Permissions::from_mode(found.mode() & 0o770))?;
-        fs::rename(path, &kept).map_err(|error| {
-            io::Error::other(format!("move the data in {} to {}: {error}", path.display(), kept.display()))
+        Self::create_parents(&retained)?;
+        let retained = retained.with_added_extension(metadata.uid().to_string());
+        // Remove access for other accounts, because they can reach the new location.
+        fs::set_permissions(path, Permissions::from_mode(metadata.mode() & 0o770))?;
+        fs::rename(path, &retained).map_err(|error| {
+            io::Error::other(format!(
+                "move the data in {} to {}: {error}",
+                path.display(),
+                retained.display()
+            ))
         })?;
-        symlink(&kept, path).or_else(|error| fs::rename(&kept, path).and(Err(error)))
+        symlink(&retained, path).or_else(|error| fs::rename(&retained, path).and(Err(error)))
     }
 
-    /// Where to create the writable folder that the mirror has at `path`. Links it there if that is elsewhere.
+    /// Returns where to create the writable folder for `path` in the mirror. If the folder must outlive the mirror, it
+    /// goes elsewhere, and `path` becomes a link to it.
     fn place_writable(
         &self,
         path: &Path,
@@ -201,24 +213,25 @@ impl Folders<'_> {
         definition: &Definition,
     ) -> io::Result<PathBuf> {
         remove_tree(path)?;
-        let Some(kept) = self.data().kept_writable(&definition.persistent, folder, release) else {
+        let Some(retained) = self.data().retained_writable(&definition.persistent, folder, release) else {
             return Ok(path.to_owned());
         };
-        Self::create_parents(&kept)?;
-        // Another account's folder of the same release stays too.
-        let kept = kept.with_added_extension(self.uid().to_string());
-        symlink(&kept, path).map_err(at(path))?;
-        Ok(kept)
+        Self::create_parents(&retained)?;
+        // The uid in the name preserves a folder that another account has used with the same release.
+        let retained = retained.with_added_extension(self.uid().to_string());
+        symlink(&retained, path).map_err(with_path(path))?;
+        Ok(retained)
     }
 
     /// Creates the two levels above `path`. An operator may have replaced them with links to another disk.
     pub(crate) fn create_parents(path: &Path) -> io::Result<()> {
         let parents: Vec<&Path> = path.ancestors().skip(1).take(2).collect();
         let mut missing = parents.into_iter().rev().filter(|parent| !parent.is_dir());
-        missing.try_for_each(|parent| create_folder(parent, 0o755).map_err(at(parent)))
+        missing.try_for_each(|parent| create_folder(parent, 0o755).map_err(with_path(parent)))
     }
 
-    /// Services of one release that have the same account share a folder that they both name.
+    /// Creates a missing persistent folder. If another service of the release lists the same folder and already has it
+    /// under the same account, links to that folder instead.
     fn create_persistent(
         &self,
         release: &Release,
@@ -240,9 +253,9 @@ impl Folders<'_> {
             .map(|it| &it.name)
             .filter(names_folder)
             .map(|name| Data::of(self.state, name).path_of(folder));
-        match shared.find(|other| fs::metadata(other).is_ok_and(|found| found.uid() == self.uid())) {
-            Some(other) => symlink(other, &path).map_err(at(&path))?,
-            None => self.create_own(&path, |draft| copy_subfolders(root, folder, draft))?,
+        match shared.find(|other| fs::metadata(other).is_ok_and(|metadata| metadata.uid() == self.uid())) {
+            Some(other) => symlink(other, &path).map_err(with_path(&path))?,
+            None => self.create_service_folder(&path, |draft| copy_subfolders(root, folder, draft))?,
         }
         atomicfile::sync_parent(&path)
     }
@@ -268,77 +281,84 @@ impl Folders<'_> {
     }
 
     /// Replaces `path` with a folder that belongs to the service.
-    fn create_own(&self, path: &Path, fill: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
+    fn create_service_folder(
+        &self,
+        path: &Path,
+        fill: impl FnOnce(&Path) -> io::Result<()>,
+    ) -> io::Result<()> {
         replace_with_folder(path, |draft| {
             fill(draft)?;
             fs::set_permissions(draft, Permissions::from_mode(0o750))?;
-            self.hand_over(draft)
+            self.chown_to_service(draft)
         })
     }
 
     /// Changes the owner of the contents first, because the service can modify a folder as soon as it owns it.
-    fn hand_over(&self, path: &Path) -> io::Result<()> {
+    fn chown_to_service(&self, path: &Path) -> io::Result<()> {
         let Some(account) = self.account else { return Ok(()) };
         if path.symlink_metadata()?.is_dir() {
-            fs::read_dir(path)?.try_for_each(|entry| self.hand_over(&entry?.path()))?;
+            fs::read_dir(path)?.try_for_each(|entry| self.chown_to_service(&entry?.path()))?;
         }
         lchown(path, Some(account.uid), Some(account.gid))
     }
 
-    /// Makes `mirror` match `root`, except for the folders `own`. The store replaces files when it repairs a release.
-    fn link_files(&self, root: &Path, mirror: &Path, own: &[&PathBuf]) -> io::Result<()> {
+    /// Makes `mirror` match `root`, except for the `excluded` folders. The store replaces files when it repairs a
+    /// release.
+    fn link_files(&self, root: &Path, mirror: &Path, excluded: &[&PathBuf]) -> io::Result<()> {
         let mut pending = vec![PathBuf::new()];
         while let Some(relative) = pending.pop() {
-            let (source, copy) = (root.join(&relative), mirror.join(&relative));
-            let found = source.symlink_metadata().map_err(at(&source))?;
-            if found.is_dir() {
-                for entry in fs::read_dir(&source).map_err(at(&source))? {
+            let source = root.join(&relative);
+            let copy = mirror.join(&relative);
+            let metadata = source.symlink_metadata().map_err(with_path(&source))?;
+            if metadata.is_dir() {
+                for entry in fs::read_dir(&source).map_err(with_path(&source))? {
                     let child = relative.join(entry?.file_name());
-                    pending.extend((!own.contains(&&child)).then_some(child));
+                    pending.extend((!excluded.contains(&&child)).then_some(child));
                 }
             }
-            self.link_entry(&source, &found, &copy).map_err(at(&copy))?;
+            self.link_entry(&source, &metadata, &copy).map_err(with_path(&copy))?;
         }
         Ok(())
     }
 
-    fn link_entry(&self, source: &Path, found: &Metadata, copy: &Path) -> io::Result<()> {
+    fn link_entry(&self, source: &Path, metadata: &Metadata, copy: &Path) -> io::Result<()> {
         let existing = copy.symlink_metadata().ok();
-        if found.is_symlink() {
+        if metadata.is_symlink() {
             return replace_link(&fs::read_link(source)?, copy);
         }
-        if found.is_dir() {
+        if metadata.is_dir() {
             if !existing.is_some_and(|it| it.is_dir()) {
                 remove_tree(copy)?;
                 create_folder(copy, 0o700)?;
             }
-            return self.copy_access(found, copy, 0o750);
+            return self.copy_access(metadata, copy, 0o750);
         }
         let version = |it: &Metadata| (it.len(), it.modified().ok());
         match existing {
-            Some(it) if (it.dev(), it.ino()) == (found.dev(), found.ino()) => return Ok(()),
-            Some(it) if it.nlink() == 1 && version(&it) == version(found) => (),
-            _ if !found.is_file() => return Ok(()),
+            Some(it) if (it.dev(), it.ino()) == (metadata.dev(), metadata.ino()) => return Ok(()),
+            Some(it) if it.nlink() == 1 && version(&it) == version(metadata) => (),
+            _ if !metadata.is_file() => return Ok(()),
             _ => {
                 remove_tree(copy)?;
                 if fs::hard_link(source, copy).is_ok() {
                     return Ok(());
                 }
-                // Hard links cannot cross mounts, and the Nix store is usually one.
+                // Hard links cannot cross mounts, and the Nix store is usually a separate mount.
                 fs::copy(source, copy)?;
-                File::open(copy)?.set_modified(found.modified()?)?;
+                File::open(copy)?.set_modified(metadata.modified()?)?;
             }
         }
-        self.copy_access(found, copy, if found.mode() & 0o100 == 0 { 0o440 } else { 0o550 })
+        self.copy_access(metadata, copy, if metadata.mode() & 0o100 == 0 { 0o440 } else { 0o550 })
     }
 
     /// Sets `mode`, plus the release's permissions for others. The service reads a private entry through its group.
-    fn copy_access(&self, found: &Metadata, copy: &Path, mode: u32) -> io::Result<()> {
-        let (now, mode) = (copy.symlink_metadata()?, mode | (found.mode() & 0o005));
-        if let Some(account) = self.account.filter(|account| account.gid != now.gid()) {
+    fn copy_access(&self, metadata: &Metadata, copy: &Path, mode: u32) -> io::Result<()> {
+        let current = copy.symlink_metadata()?;
+        let mode = mode | (metadata.mode() & 0o005);
+        if let Some(account) = self.account.filter(|account| account.gid != current.gid()) {
             lchown(copy, None, Some(account.gid))?;
         }
-        if now.mode() & 0o777 == mode {
+        if current.mode() & 0o777 == mode {
             Ok(())
         } else {
             fs::set_permissions(copy, Permissions::from_mode(mode))
@@ -346,15 +366,16 @@ impl Folders<'_> {
     }
 }
 
-/// A service that runs as root may have changed the link. A folder in its place may have data, and stays.
+/// Points `link` at `target`, even if a service running as root has changed it. A folder at `link` is left alone,
+/// because it may contain data.
 fn replace_link(target: &Path, link: &Path) -> io::Result<()> {
     match link.symlink_metadata() {
-        Ok(found) if found.is_dir() || fs::read_link(link).is_ok_and(|old| old == target) => Ok(()),
+        Ok(metadata) if metadata.is_dir() || fs::read_link(link).is_ok_and(|old| old == target) => Ok(()),
         _ => remove_tree(link).and_then(|()| symlink(target, link)),
     }
 }
 
-/// `fill` prepares the new folder under a temporary name, while only the agent has access.
+/// Replaces `path` with a new folder, which `fill` prepares under a temporary name while only the agent has access.
 fn replace_with_folder(path: &Path, fill: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
     let draft = path.with_file_name(DRAFT);
     let create = || {
@@ -364,7 +385,7 @@ fn replace_with_folder(path: &Path, fill: impl FnOnce(&Path) -> io::Result<()>) 
         remove_tree(path)?;
         fs::rename(&draft, path)
     };
-    create().map_err(at(path))
+    create().map_err(with_path(path))
 }
 
 /// Copies the subfolders of a release's `folder`, without files. Frameworks expect folders such as `tmp/pids` to exist.
@@ -393,30 +414,30 @@ fn create_below(base: &Path, relative: &Path) -> io::Result<()> {
     let mut path = base.to_owned();
     for part in relative {
         path.push(part);
-        if !path.symlink_metadata().is_ok_and(|found| found.is_dir()) {
-            create_folder(&path, 0o755).map_err(at(&path))?;
+        if !path.symlink_metadata().is_ok_and(|metadata| metadata.is_dir()) {
+            create_folder(&path, 0o755).map_err(with_path(&path))?;
         }
     }
     Ok(())
 }
 
 /// Copies a file with its modification time, unless that would use the disk's reserve.
-fn copy_file(from: &Path, found: &Metadata, to: &Path) -> io::Result<()> {
+fn copy_file(from: &Path, metadata: &Metadata, to: &Path) -> io::Result<()> {
     let disk = rustix::fs::statvfs(to.parent().unwrap_or(to))?;
-    let needed = found.len() + dirstore::Limits::default().reserve_bytes;
+    let needed = metadata.len() + dirstore::Limits::default().reserve_bytes;
     if disk.f_bavail.saturating_mul(disk.f_frsize) < needed {
         return Err(io::ErrorKind::StorageFull.into());
     }
     fs::copy(from, to)?;
-    File::open(to)?.set_modified(found.modified()?)
+    File::open(to)?.set_modified(metadata.modified()?)
 }
 
-/// Ignores the umask.
+/// Creates a folder with exactly `mode`, regardless of the umask.
 fn create_folder(path: &Path, mode: u32) -> io::Result<()> {
     fs::create_dir(path)?;
     fs::set_permissions(path, Permissions::from_mode(mode))
 }
 
-fn at(path: &Path) -> impl Fn(io::Error) -> io::Error {
+fn with_path(path: &Path) -> impl Fn(io::Error) -> io::Error {
     move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }

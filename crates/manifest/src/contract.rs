@@ -10,12 +10,12 @@ const NIX_HASH_CHARS: usize = 32;
 /// The digest of a script. Compiled programs have none, and Nix hashes are ignored, because both change with every build.
 #[must_use]
 pub fn contract_digest(program: &str) -> ContractDigest {
-    if !program.starts_with("#!") || MAX_BYTES < program.len() {
+    if !program.starts_with("#!") || program.len() > MAX_BYTES {
         return ContractDigest(None);
     }
     let mut digest = Sha256::new();
     for (at, part) in program.trim_end().split("/nix/store/").enumerate() {
-        digest.update(part.get(NIX_HASH_CHARS..).filter(|_| 0 < at).unwrap_or(part));
+        digest.update(part.get(NIX_HASH_CHARS..).filter(|_| at > 0).unwrap_or(part));
     }
     ContractDigest(digest.finalize().first_chunk().copied().map(u32::from_be_bytes))
 }

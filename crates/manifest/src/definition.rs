@@ -5,7 +5,7 @@ use std::{fs, os::unix::fs::MetadataExt as _, path::Path, sync::Arc};
 use config::Definition;
 use model::definition::{self as record, ServiceDefinition};
 
-use crate::{Error, image, read, tables::CORRECT_IT};
+use crate::{Error, image, read, tables::DEFAULT_HINT};
 
 /// Reads [`model::Release::definition`] from the release in `root`.
 ///
@@ -23,17 +23,17 @@ pub fn definition_of(
     let tasks = [("migrate", &application.tasks.migrate), ("contract", &application.tasks.contract)];
     let tasks = tasks
         .into_iter()
-        .filter_map(|(key, words)| Some(format!("{key}: {}", program_problem(root, words.as_ref()?)?)));
-    let of_service =
+        .filter_map(|(key, argv)| Some(format!("{key}: {}", program_problem(root, argv.as_ref()?)?)));
+    let check_service =
         |(ServiceDefinition { name, line, .. }, definition): (&ServiceDefinition, &Definition)| {
             Some(format!("line {line}: service.{name}: {}", service_problem(root, definition)?))
         };
-    let services = application.record.services.iter().zip(&application.services).filter_map(of_service);
+    let services = application.record.services.iter().zip(&application.services).filter_map(check_service);
     let jobs = application.record.jobs.iter().filter_map(|job| {
         Some(format!("line {}: job.{}: {}", job.line, job.name, program_problem(root, &job.command)?))
     });
     match tasks.chain(services).chain(jobs).next() {
-        Some(problem) => Err(Error::new(problem, CORRECT_IT)),
+        Some(problem) => Err(Error::new(problem, DEFAULT_HINT)),
         None => Ok(Some(Arc::new(application.record.clone()))),
     }
 }
@@ -41,7 +41,7 @@ pub fn definition_of(
 /// Whether the path is, or links to, an executable file.
 #[must_use]
 pub fn is_executable(path: &Path) -> bool {
-    fs::metadata(path).is_ok_and(|found| found.is_file() && found.mode() & 0o111 != 0)
+    fs::metadata(path).is_ok_and(|metadata| metadata.is_file() && metadata.mode() & 0o111 != 0)
 }
 
 fn service_problem(root: &Path, definition: &Definition) -> Option<String> {
@@ -49,7 +49,7 @@ fn service_problem(root: &Path, definition: &Definition) -> Option<String> {
         return Some(problem);
     }
     let program = match &definition.command {
-        Some(words) => program_problem(root, words),
+        Some(argv) => program_problem(root, argv),
         None if is_executable(&root.join("bin/serve")) => None,
         None => Some(
             "it has no command, and the release has no bin/serve; add command = [\"PROGRAM\", \"ARGUMENT\"]"
@@ -58,7 +58,7 @@ fn service_problem(root: &Path, definition: &Definition) -> Option<String> {
     };
     let folders = definition.writable.iter().chain(&definition.persistent);
     let mut parts = folders.flat_map(|folder| folder.ancestors()).filter(|part| !part.as_os_str().is_empty());
-    let file = parts.find(|part| root.join(part).symlink_metadata().is_ok_and(|found| !found.is_dir()));
+    let file = parts.find(|part| root.join(part).symlink_metadata().is_ok_and(|metadata| !metadata.is_dir()));
     let assets = definition.assets.as_ref().and_then(|folder| assets_problem(root, folder));
     program.or(assets).or(file.map(|path| {
         format!(
@@ -86,9 +86,10 @@ pub(crate) fn missing_assets(folder: &Path) -> String {
     )
 }
 
-/// Only hosts can check a program in `PATH`, an absolute path, or the target of a link.
-fn program_problem(root: &Path, words: &[String]) -> Option<String> {
-    let program = words.first().filter(|program| program.contains('/') && !program.starts_with('/'))?;
+/// Checks a program that is given by a relative path in the release. A program in `PATH`, an absolute path and the
+/// target of a link are skipped, because only hosts can check them.
+fn program_problem(root: &Path, argv: &[String]) -> Option<String> {
+    let program = argv.first().filter(|program| program.contains('/') && !program.starts_with('/'))?;
     let path = root.join(program);
     if is_executable(&path)
         || Path::new(program)

@@ -12,7 +12,7 @@ use rustix::fs::{Mode, OFlags};
 use crate::{Error, FILE, MAX_BYTES, Manifest, contract_digest, parse};
 
 const CONTRACT: &str = "bin/contract";
-const USE_A_FILE: &str = "replace it with a regular file, and push again";
+const REGULAR_FILE_HINT: &str = "replace it with a regular file, and push again";
 
 /// Reads the manifest of the release in `root`. A symlinked manifest must resolve within `nix_store` if given, and
 /// otherwise within the release.
@@ -28,11 +28,11 @@ pub(crate) fn read_file(root: &Path, name: &str, nix_store: Option<&Path>) -> Re
     let unreadable =
         |error: io::Error| Error::new(format!("cannot be read: {error}"), "make it readable, and push again");
     // Use one message for broken and escaping links, so that the error does not reveal which files exist.
-    let outside = || Error::new("is a link that is broken or leaves the release", USE_A_FILE);
+    let outside = || Error::new("is a link that is broken or leaves the release", REGULAR_FILE_HINT);
     let path = root.join(name);
     match fs::symlink_metadata(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        found => found.map_err(unreadable)?,
+        result => result.map_err(unreadable)?,
     };
     let allowed = fs::canonicalize(nix_store.unwrap_or(root)).map_err(unreadable)?;
     let target = fs::canonicalize(path).map_err(|_| outside())?;
@@ -44,7 +44,7 @@ pub(crate) fn read_file(root: &Path, name: &str, nix_store: Option<&Path>) -> Re
     }
     let file = File::from(opened.map_err(|error| unreadable(error.into()))?);
     if !file.metadata().map_err(unreadable)?.is_file() {
-        return Err(Error::new("is not a regular file", USE_A_FILE));
+        return Err(Error::new("is not a regular file", REGULAR_FILE_HINT));
     }
     let mut bytes = Vec::new();
     file.take(MAX_BYTES as u64 + 1).read_to_end(&mut bytes).map_err(unreadable)?;

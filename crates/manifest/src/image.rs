@@ -1,13 +1,13 @@
-//! Checks a container image against its manifest, and defines the service of an image without one.
+//! Checks a container image against its manifest, and defines a default service if the manifest defines none.
 
 use std::{path::Path, time::Duration};
 
 use config::{Application, Definition, FIRST_UNPRIVILEGED_PORT};
 use model::definition::{self as record, Keys, ServiceDefinition};
-use ociimage::{Config, DEFAULT_PATH, Files, Found, User};
+use ociimage::{Config, DEFAULT_PATH, EntryKind, Files, User};
 use ports::{ProbeSpec, supervisor::StopSignal};
 
-use crate::{Error, FILE, Manifest, definition::missing_assets, read, tables::CORRECT_IT};
+use crate::{Error, FILE, Manifest, definition::missing_assets, read, tables::DEFAULT_HINT};
 
 /// The kernel reads this much of a script's first line.
 const SCRIPT_HEAD_BYTES: u64 = 256;
@@ -28,11 +28,12 @@ pub(crate) fn definition(root: &Path, manifest: &Manifest) -> Result<record::Def
     if let Some(application) = manifest.application()? {
         return Ok(application.record.clone());
     }
-    let config = Config::read(root).map_err(|error| Error::new(error.to_string(), CORRECT_IT))?;
+    let config = Config::read(root).map_err(|error| Error::new(error.to_string(), DEFAULT_HINT))?;
     let port = only_port(&config);
     let mut keys = Keys::new();
     keys.extend(port.map(|port| ("port".into(), port.to_string())));
-    // With only low ports, it needs the hosts' port, and the probe shows whether it listens there.
+    // An image that exposes only privileged ports gets its port from the hosts' configuration. Add the TCP probe in
+    // that case too, to detect a program that does not listen on the configured port.
     if port.is_some() || config.ports.last().is_some_and(|port| *port < FIRST_UNPRIVILEGED_PORT) {
         keys.insert("probe".into(), r#"{ kind = "tcp" }"#.into());
     }
@@ -41,7 +42,7 @@ pub(crate) fn definition(root: &Path, manifest: &Manifest) -> Result<record::Def
     Ok(record::Definition { fallback: Some(fallback), ..record::Definition::default() })
 }
 
-/// Ignores low ports, which an image often inherits from its base.
+/// The image's exposed port, if it has exactly one. Ignores privileged ports, which often come from a base image.
 fn only_port(config: &Config) -> Option<u16> {
     let mut usable = config.ports.range(FIRST_UNPRIVILEGED_PORT..);
     usable.next().copied().filter(|_| usable.next().is_none())
@@ -89,7 +90,7 @@ pub fn check_image(root: &Path, config: &Config, files: &impl Files) -> Result<(
     let in_file = |error: Error| format!("{FILE}: {}", error.problem);
     let manifest = read(root, None).map_err(in_file)?;
     User::find(&config.user, files).map_err(|error| error.to_string())?;
-    if files.find(&config.working_directory).is_some_and(|found| found != Found::Directory) {
+    if files.find(&config.working_directory).is_some_and(|kind| kind != EntryKind::Directory) {
         return Err(format!("its WORKDIR {:?} is not a directory", config.working_directory));
     }
     let image = Image { config, files, manifest: &manifest };
@@ -150,13 +151,13 @@ impl<F: Files> Image<'_, F> {
                 folder.display()
             ));
         }
-        if self.files.entry(&resolved) != Some(Found::Directory) {
+        if self.files.entry(&resolved) != Some(EntryKind::Directory) {
             return Err(missing_assets(folder));
         }
         definition.assets_conflict(resolve).map_or(Ok(()), |problem| Err(format!("assets: {problem}")))
     }
 
-    /// The first service usually runs them.
+    /// Checks the tasks with the settings of the first service, which usually runs them.
     fn check_tasks(&self, application: &Application) -> Result<(), String> {
         let service = application.record.services.first();
         let Some(first) = application.services.first() else { return Ok(()) };
@@ -180,7 +181,8 @@ impl<F: Files> Image<'_, F> {
         let program = &argv[0];
         let variables = self.manifest.environment("", service.map(|service| &service.name));
         let path = variables.get("PATH").or(self.config.environment.get("PATH"));
-        let (directory, path) = (&self.config.working_directory, path.map_or(DEFAULT_PATH, String::as_str));
+        let directory = &self.config.working_directory;
+        let path = path.map_or(DEFAULT_PATH, String::as_str);
         if let Some(file) = self.files.find_program(program, directory, path) {
             return self.check_interpreter(program, &file);
         }
@@ -188,20 +190,20 @@ impl<F: Files> Image<'_, F> {
             .then(|| self.config.entrypoint.first())
             .flatten();
         Err(match (self.files.find(&directory.join(program)), replaced) {
-            (Some(Found::File { is_executable: false }), _) => {
+            (Some(EntryKind::File { is_executable: false }), _) => {
                 format!("{program:?} is not executable in the image; chmod +x it")
             }
-            (Some(Found::File { .. }), _) => {
+            (Some(EntryKind::File { .. }), _) => {
                 format!("{program:?} is not in the image's PATH; write \"./{}\"", program.escape_debug())
             }
-            (_, Some(own)) => format!(
-                "the image has no program {program:?}; a command replaces this image's ENTRYPOINT, so begin it with {own:?}"
+            (_, Some(entrypoint)) => format!(
+                "the image has no program {program:?}; a command replaces this image's ENTRYPOINT, so begin it with {entrypoint:?}"
             ),
             _ => format!("the image has no program {program:?}"),
         })
     }
 
-    /// The kernel's own error would say that the script does not exist.
+    /// Checks that a script's interpreter exists. Otherwise the kernel would misleadingly report the script as missing.
     fn check_interpreter(&self, program: &str, file: &Path) -> Result<(), String> {
         let head = self.files.read(file, SCRIPT_HEAD_BYTES).ok().flatten().unwrap_or_default();
         let head = String::from_utf8_lossy(&head);
@@ -223,7 +225,7 @@ impl<F: Files> Image<'_, F> {
 
     fn check_folder(&self, folder: &Path) -> Result<(), String> {
         let resolved = self.files.resolve(&self.config.working_directory.join(folder)).unwrap_or_default();
-        let is_file = |part: &Path| self.files.entry(part).is_some_and(|found| found != Found::Directory);
+        let is_file = |part: &Path| self.files.entry(part).is_some_and(|kind| kind != EntryKind::Directory);
         if resolved.ancestors().any(is_file) {
             return Err(format!(
                 "{} is a file in the image, so it cannot be made a writable folder",

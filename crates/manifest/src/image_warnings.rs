@@ -8,16 +8,18 @@ use ociimage::{Config, Files as _, Kind, Tree};
 
 use crate::{FILE, image::TEMPORARY_FOLDERS, is_temporary_volume, read};
 
-/// Describes what the image in `root` probably expects, but will not get. `None` if it cannot be read.
+/// Returns the warnings for the image in `root`, or `None` if the image cannot be read.
 pub(crate) fn likely_mistakes(root: &Path) -> Option<Vec<String>> {
-    let (config, manifest) = (Config::read(root).ok()?, read(root, None).ok()?);
-    let (tree, application) = (Tree::read(root, &config).ok()?, manifest.application().ok()?);
+    let config = Config::read(root).ok()?;
+    let manifest = read(root, None).ok()?;
+    let tree = Tree::read(root, &config).ok()?;
+    let application = manifest.application().ok()?;
     let directory = &config.working_directory;
-    let mut found = Vec::new();
-    let elsewhere =
+    let mut mistakes = Vec::new();
+    let misplaced_manifest =
         || tree.entries().map(|(path, _)| Path::new("/").join(path)).find(|path| path.ends_with(FILE));
-    if let Some(path) = (!root.join(FILE).exists()).then(elsewhere).flatten() {
-        found.push(format!("the image's {path:?} is ignored, because it is not in the WORKDIR {directory:?}; move it there, or pass --manifest"));
+    if let Some(path) = (!root.join(FILE).exists()).then(misplaced_manifest).flatten() {
+        mistakes.push(format!("the image's {path:?} is ignored, because it is not in the WORKDIR {directory:?}; move it there, or pass --manifest"));
     }
     let tasks = application.map(|it| it.tasks.clone()).unwrap_or_default();
     for (key, is_unused) in [
@@ -25,22 +27,22 @@ pub(crate) fn likely_mistakes(root: &Path) -> Option<Vec<String>> {
         ("contract", tasks.contract.is_none() && manifest.schema.is_some()),
     ] {
         if is_unused && tree.find_program(&format!("bin/{key}"), directory, "").is_some() {
-            found.push(format!(
+            mistakes.push(format!(
                 "the image's bin/{key} does not run; to run it, set {key} = [\"bin/{key}\"] in {FILE}"
             ));
         }
     }
     if application.is_none() && config.ports.range(FIRST_UNPRIVILEGED_PORT..).count() > 1 {
-        found.push(format!("the image exposes several ports, {:?}, so only the hosts' port and probe apply; choose one in a {FILE}", config.ports));
+        mistakes.push(format!("the image exposes several ports, {:?}, so only the hosts' port and probe apply; choose one in a {FILE}", config.ports));
     }
     let image = Image { config: &config, tree: &tree };
     let Some(application) = application else {
-        found.extend(image.read_only_volumes(&[]));
-        found.extend(image.differences(&Definition::default(), &tasks));
-        return Some(found);
+        mistakes.extend(image.read_only_volumes(&[]));
+        mistakes.extend(image.differences(&Definition::default(), &tasks));
+        return Some(mistakes);
     };
     if application.services.iter().any(|service| !service.container) {
-        found.extend(image.read_only_volumes(&application.services));
+        mistakes.extend(image.read_only_volumes(&application.services));
     }
     // Each warning appears once, with all of its services.
     let mut warnings: Vec<(String, Vec<&str>)> = Vec::new();
@@ -57,8 +59,8 @@ pub(crate) fn likely_mistakes(root: &Path) -> Option<Vec<String>> {
             }
         }
     }
-    found.extend(warnings.iter().map(|(text, names)| format!("{}: {text}", list(names))));
-    Some(found)
+    mistakes.extend(warnings.iter().map(|(text, names)| format!("{}: {text}", list(names))));
+    Some(mistakes)
 }
 
 struct Image<'a> {
@@ -67,64 +69,64 @@ struct Image<'a> {
 }
 
 impl Image<'_> {
-    /// The service's differences from Docker without the key `container`, except those of every image.
+    /// Describes how a service without `container` differs from Docker. Omits differences that apply to every image.
     fn differences(&self, definition: &Definition, tasks: &Tasks) -> Option<String> {
         let Config { entrypoint, cmd, .. } = self.config;
-        let mut found = Vec::new();
+        let mut differences = Vec::new();
         let skips_entrypoint = |command: &Vec<String>| {
             !self.repeats_entrypoint(command)
                 && self.config.argv(None, Some(command)) != self.config.docker_argv(None, Some(command))
         };
         if definition.entrypoint.is_some() {
             if definition.command.is_none() && !cmd.is_empty() {
-                found.push("entrypoint keeps the image's CMD".to_owned());
+                differences.push("entrypoint keeps the image's CMD".to_owned());
             }
         } else if !self.config.ignores_arguments() && commands(definition, tasks).any(skips_entrypoint) {
-            found.push(format!("commands run without the image's entry point {entrypoint:?}"));
+            differences.push(format!("commands run without the image's entry point {entrypoint:?}"));
         }
         let argv = self.config.argv(definition.entrypoint.as_deref(), definition.command.as_deref());
         if argv.first().is_some_and(|program| program == "/init")
             && self.tree.find(Path::new("/etc/s6-overlay")).is_some()
         {
-            found.push("s6-overlay is not process 1".to_owned());
+            differences.push("s6-overlay is not process 1".to_owned());
         }
         let changeable: Vec<_> =
             definition.writable.iter().filter(|folder| self.has_content(folder)).collect();
         if !changeable.is_empty() {
             let folders = list(changeable.iter().map(|folder| folder.display()));
-            found.push(format!("edits to the image's files in {folders} outlast a change of secrets"));
+            differences.push(format!("edits to the image's files in {folders} outlast a change of secrets"));
         }
-        (!found.is_empty()).then(|| {
+        (!differences.is_empty()).then(|| {
             format!(
                 "unlike with Docker, {}; for Docker's behaviour, set container = {{}} in {FILE}, and list all \
                  folders with data under persistent: other changes are then lost at each start",
-                found.join(", and ")
+                differences.join(", and ")
             )
         })
     }
 
     fn container_warnings(&self, definition: &Definition, tasks: &Tasks, has_writable: bool) -> Vec<String> {
-        let mut found = Vec::new();
+        let mut warnings = Vec::new();
         let volumes = self.volumes_outside(&definition.persistent);
         for volume in volumes.into_iter().filter(|volume| !is_temporary_volume(volume)) {
-            found.push(format!(
+            warnings.push(format!(
                 "the data in the image's VOLUME {volume:?} will be lost at each restart, unless the hosts mount it; list it \
                  under persistent in {FILE}"
             ));
         }
         if has_writable {
-            found.push("writable has no effect with container, where each start gets a fresh, writable copy of all files; \
+            warnings.push("writable has no effect with container, where each start gets a fresh, writable copy of all files; \
                  list folders with data under persistent, and remove it".into());
         }
         if definition.entrypoint.is_none()
             && commands(definition, tasks).any(|command| self.repeats_entrypoint(command))
         {
-            found.push(format!(
+            warnings.push(format!(
                 "a command follows the image's entry point {:?}, and names it again; leave that out of the command",
                 self.config.entrypoint
             ));
         }
-        found
+        warnings
     }
 
     fn read_only_volumes(&self, services: &[Definition]) -> Vec<String> {

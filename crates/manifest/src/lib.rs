@@ -1,7 +1,7 @@
 //! Reads a release's optional `deployinator.toml`, and checks it against the release's files or container image.
 //!
-//! A deployer writes the file but root reads it, so errors never quote values, and symlinks may leave the release only
-//! within the Nix store.
+//! The file's author is less privileged than the agent, which reads it as root. So errors never quote values, and a
+//! symlink may point outside the release only if its target is in the Nix store.
 
 mod contract;
 mod definition;
@@ -42,7 +42,8 @@ pub struct Manifest {
     common: Variables,
     clusters: BTreeMap<String, Variables>,
     services: BTreeMap<String, Variables>,
-    /// An error is kept for later, because a release that 0.3.0 has accepted must still get its variables.
+    /// The services and tasks. An error in them is deferred to [`Self::application`], because version 0.3.0 did not
+    /// validate these keys, and a release that it accepted must still get its variables.
     application: Option<Result<Application, Error>>,
 }
 
@@ -59,7 +60,7 @@ impl Manifest {
     /// The services and tasks, if the file opts in to defining them.
     ///
     /// # Errors
-    /// It opts in, and has an unknown or invalid key.
+    /// The file defines services or tasks, and has an unknown or invalid key.
     pub fn application(&self) -> Result<Option<&Application>, Error> {
         self.application.as_ref().map(|it| it.as_ref().map_err(Clone::clone)).transpose()
     }
@@ -72,9 +73,9 @@ impl Manifest {
     /// has `[schema]`.
     #[must_use]
     pub fn release_schema(&self, contract: Option<model::ContractDigest>) -> Option<model::Schema> {
-        let of_command =
-            self.contract_command().map(|words| contract_digest(&format!("#!{}", words.join("\n"))));
-        let contract = of_command.or(contract);
+        let command_digest =
+            self.contract_command().map(|argv| contract_digest(&format!("#!{}", argv.join("\n"))));
+        let contract = command_digest.or(contract);
         match self.schema {
             Some(Schema { generation, tolerates }) => Some(model::Schema {
                 generation,
@@ -99,16 +100,16 @@ impl Manifest {
 
 /// An unreadable or invalid manifest.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{FILE}: {problem}; {next}")]
+#[error("{FILE}: {problem}; {hint}")]
 pub struct Error {
     /// The cause, without the file's name.
     pub problem: String,
     /// The suggested fix.
-    pub next: &'static str,
+    pub hint: &'static str,
 }
 
 impl Error {
-    fn new(problem: impl Into<String>, next: &'static str) -> Self {
-        Self { problem: problem.into(), next }
+    fn new(problem: impl Into<String>, hint: &'static str) -> Self {
+        Self { problem: problem.into(), hint }
     }
 }

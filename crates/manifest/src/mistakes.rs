@@ -1,4 +1,5 @@
-//! Finds ignored settings that resemble ours. They cannot be refused, because the file may be meant for another tool.
+//! Finds ignored settings that look like misspelled Deployinator settings. They cause only warnings, because the file
+//! may be meant for another tool.
 
 use std::{
     fs,
@@ -16,21 +17,22 @@ const TABLES: [(&str, &[&str]); 2] =
     [("schema", &[]), ("environment", &["env", "envs", "vars", "variables"])];
 const SCHEMA_KEYS: [&str; 2] = ["generation", "tolerates"];
 const MAX_TYPOS: usize = 2;
-/// A release that mentions this variable together with a folder is assumed to find that folder with it.
+/// The variable with the release's root. If one manifest line mentions both this variable and a folder, the program
+/// is assumed to locate that folder through the variable, and gets no warning about it.
 const ROOT_VARIABLE: &str = "DEPLOYINATOR_ROOT";
-/// Even a compiled wrapper is smaller.
+/// How much of a program is searched for its store path. Even a compiled Nix wrapper is smaller than this.
 const MAX_WRAPPER_BYTES: u64 = 256 << 10;
 
 /// Describes each ignored file, table or key of the release in `root` that was probably meant to have an effect.
 /// `cluster` is the name of the cluster that gets the release, if known. An invalid manifest has no such mistakes.
 #[must_use]
 pub fn likely_mistakes(root: &Path, nix_store: Option<&Path>, cluster: Option<&str>) -> Vec<String> {
-    let found = match read_file(root, FILE, nix_store) {
+    let warnings = match read_file(root, FILE, nix_store) {
         Ok(Some(bytes)) => {
-            let found = document(&bytes).map(|(document, _)| in_document(&document, cluster));
+            let warnings = document(&bytes).map(|(document, _)| in_document(&document, cluster));
             let wrapped = nix_store.map(|_| wrapped_programs(root, &bytes));
             [
-                found.unwrap_or_default(),
+                warnings.unwrap_or_default(),
                 unexpanded_ports(&bytes),
                 linked_assets(root, &bytes),
                 wrapped.unwrap_or_default(),
@@ -40,8 +42,8 @@ pub fn likely_mistakes(root: &Path, nix_store: Option<&Path>, cluster: Option<&s
         Ok(None) => misnamed_files(root),
         Err(_) => Vec::new(),
     };
-    let of_image = ociimage::is_release(root).then(|| image_warnings::likely_mistakes(root)).flatten();
-    [found, of_image.unwrap_or_default()].concat()
+    let image_mistakes = ociimage::is_release(root).then(|| image_warnings::likely_mistakes(root)).flatten();
+    [warnings, image_mistakes.unwrap_or_default()].concat()
 }
 
 fn misnamed_files(root: &Path) -> Vec<String> {
@@ -55,7 +57,7 @@ fn misnamed_files(root: &Path) -> Vec<String> {
 }
 
 pub(crate) fn in_document(document: &Table, cluster: Option<&str>) -> Vec<String> {
-    let mut found = Vec::new();
+    let mut warnings = Vec::new();
     // A file that defines services is refused for any unknown key.
     if Application::is_defined_in(document) {
         let is_service = |name: &&String| {
@@ -64,23 +66,23 @@ pub(crate) fn in_document(document: &Table, cluster: Option<&str>) -> Vec<String
         };
         let tables = document.get("environment").and_then(Value::as_table).into_iter().flatten();
         let names = tables.filter(|(_, value)| value.is_table()).map(|(name, _)| name).filter(is_service);
-        found.extend(names.map(|name| {
+        warnings.extend(names.map(|name| {
             format!("[environment.{name}] is for a cluster of that name; for the service, use [service.{name}.environment]")
         }));
     } else {
-        found.extend(ignored_services(document));
-        search(document, "", &mut found);
+        warnings.extend(ignored_services(document));
+        search(document, "", &mut warnings);
     }
     if let Some((environment, cluster)) = document.get("environment").and_then(Value::as_table).zip(cluster)
         && !environment.contains_key(cluster)
     {
         let similar =
             environment.iter().filter(|(name, value)| value.is_table() && is_typo_of(name, cluster));
-        found.extend(similar.map(|(name, _)| {
+        warnings.extend(similar.map(|(name, _)| {
             format!("[environment.{name}] is ignored, because this cluster's name is \"{cluster}\"")
         }));
     }
-    found.into_iter().map(|mistake| format!("{FILE}: {mistake}")).collect()
+    warnings.into_iter().map(|mistake| format!("{FILE}: {mistake}")).collect()
 }
 
 fn ignored_services(document: &Table) -> Vec<String> {
@@ -100,16 +102,17 @@ fn ignored_services(document: &Table) -> Vec<String> {
 fn unexpanded_ports(bytes: &[u8]) -> Vec<String> {
     let manifest = crate::parse(bytes).unwrap_or_default();
     let Ok(Some(application)) = manifest.application() else { return Vec::new() };
-    let mut found = Vec::new();
+    let mut warnings = Vec::new();
     for (service, definition) in application.record.services.iter().zip(&application.services) {
-        let (name, words) = (&service.name, definition.command.as_deref().unwrap_or_default());
-        if !words.iter().any(|word| word == "-c")
-            && words.iter().any(|word| word.replace('{', "").contains("$PORT"))
+        let name = &service.name;
+        let argv = definition.command.as_deref().unwrap_or_default();
+        if !argv.iter().any(|arg| arg == "-c")
+            && argv.iter().any(|arg| arg.replace('{', "").contains("$PORT"))
         {
-            found.push(format!("{FILE}: no shell expands $PORT in service.{name}.command; use [\"sh\", \"-c\", \"exec PROGRAM $PORT\"]"));
+            warnings.push(format!("{FILE}: no shell expands $PORT in service.{name}.command; use [\"sh\", \"-c\", \"exec PROGRAM $PORT\"]"));
         }
     }
-    found
+    warnings
 }
 
 /// Finds links at the top of an `assets` folder, such as `symlinkJoin` and `collectstatic --link` create.
@@ -127,13 +130,14 @@ fn linked_assets(root: &Path, bytes: &[u8]) -> Vec<String> {
     folders.filter(|folder| folder.is_relative()).filter_map(warning).collect()
 }
 
-/// Finds programs that name the store path `root`, as those of `wrapProgram` do. They miss the folders in the release's mirror.
+/// Finds programs that hard-code the store path `root`, as Nix's `wrapProgram` wrappers do. Such a program bypasses the
+/// release's mirror, and so does not see the writable folders or shared assets.
 fn wrapped_programs(root: &Path, bytes: &[u8]) -> Vec<String> {
     let manifest = crate::parse(bytes).unwrap_or_default();
     let Ok(Some(application)) = manifest.application() else { return Vec::new() };
     let file = String::from_utf8_lossy(bytes);
     let mentions: String = file.lines().filter(|line| line.contains(ROOT_VARIABLE)).collect();
-    let mut found = Vec::new();
+    let mut warnings = Vec::new();
     for (service, definition) in application.record.services.iter().zip(&application.services) {
         let program = definition.command.iter().flatten().next().map_or("bin/serve", String::as_str);
         let mut start = Vec::new();
@@ -146,49 +150,49 @@ fn wrapped_programs(root: &Path, bytes: &[u8]) -> Vec<String> {
         }
         let is_unmentioned = |folder: &PathBuf| !mentions.contains(&*folder.to_string_lossy());
         if definition.assets.as_ref().is_some_and(is_unmentioned) {
-            found.push(format!(
+            warnings.push(format!(
                 "{program} names its own store path, so {} may not see the assets of other releases. Let it find the folder \
                  below ${ROOT_VARIABLE}; if it does, name that variable and the folder in one comment line in {FILE}",
                 service.name
             ));
         }
         if definition.writable.iter().chain(&definition.persistent).any(is_unmentioned) {
-            found.push(format!(
+            warnings.push(format!(
                 "{program} names its own store path, so {} may write into the Nix store instead of its writable and persistent \
                  folders. Let it find them below ${ROOT_VARIABLE}; if it does, name that variable and the folders in one comment line in {FILE}",
                 service.name
             ));
         }
     }
-    found
+    warnings
 }
 
-/// The recursion is bounded, because `document` limits the nesting depth.
-fn search(table: &Table, prefix: &str, found: &mut Vec<String>) {
+/// Searches `table` for misspelled or misplaced keys. The recursion is bounded, because `document` limits the depth.
+fn search(table: &Table, prefix: &str, warnings: &mut Vec<String>) {
     for (key, value) in table {
         let path = format!("{prefix}{key}");
-        let meant = TABLES.iter().find(|(name, others)| {
+        let intended = TABLES.iter().find(|(name, others)| {
             resembles(key, name) || others.iter().any(|other| key.eq_ignore_ascii_case(other))
         });
         let inner = value.as_table().or_else(|| value.as_array()?.first()?.as_table());
-        match (meant, inner) {
+        match (intended, inner) {
             (Some((name, _)), Some(_)) if path == *name => (),
             (Some((name, _)), Some(_)) => {
-                found.push(format!("[{path}] is ignored; did you mean [{name}]?{}", consequence(name)));
+                warnings.push(format!("[{path}] is ignored; did you mean [{name}]?{}", consequence(name)));
             }
             (Some((name, _)), None) if prefix.is_empty() => {
-                found.push(format!(
+                warnings.push(format!(
                     "{path} is ignored; did you mean the table [{name}]?{}",
                     consequence(name)
                 ));
             }
-            (_, Some(inner)) => search(inner, &format!("{path}."), found),
+            (_, Some(inner)) => search(inner, &format!("{path}."), warnings),
             (_, None)
                 if SCHEMA_KEYS
                     .iter()
                     .any(|name| key == name || (value.is_integer() && resembles(key, name))) =>
             {
-                found.push(format!(
+                warnings.push(format!(
                     "{path} is ignored, because it is not under [schema].{}",
                     consequence("schema")
                 ));
@@ -206,13 +210,14 @@ fn resembles(typed: &str, name: &str) -> bool {
     strsim::osa_distance(&typed.to_lowercase(), name) <= MAX_TYPOS
 }
 
-/// Stricter than [`resembles`], because clusters such as `prod-1` and `prod-2` share a file.
+/// Stricter than [`resembles`], because one manifest may serve similarly named clusters, such as `prod-1` and `prod-2`.
 fn is_typo_of(typed: &str, cluster: &str) -> bool {
     let simplified = |name: &str| name.to_lowercase().replace(['-', '_', '.'], "");
-    let (typed, cluster) = (simplified(typed), simplified(cluster));
+    let typed = simplified(typed);
+    let cluster = simplified(cluster);
     let is_abbreviation = matches!((&*typed, &*cluster), ("prod", "production") | ("production", "prod"));
-    let is_slip = 6 <= cluster.len()
+    let is_one_edit_away = cluster.len() >= 6
         && !format!("{typed}{cluster}").contains(|letter: char| letter.is_ascii_digit())
         && strsim::osa_distance(&typed, &cluster) == 1;
-    typed == cluster || is_abbreviation || is_slip
+    typed == cluster || is_abbreviation || is_one_edit_away
 }

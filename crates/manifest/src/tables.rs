@@ -7,7 +7,7 @@ use toml::{Table, Value};
 
 use crate::{Error, MAX_BYTES, Manifest, Schema, Variables};
 
-pub(crate) const CORRECT_IT: &str = "correct it, and push again";
+pub(crate) const DEFAULT_HINT: &str = "correct it, and push again";
 
 /// Parses a manifest. Unknown tables are ignored, because a release may contain an unrelated file with the same name.
 ///
@@ -39,23 +39,23 @@ fn invalid_keys(problems: &[Problem]) -> Error {
     let describe = |Problem { line, key, text, .. }: &Problem| {
         format!("{}{key}: {text}", line.map(|line| format!("line {line}: ")).unwrap_or_default())
     };
-    Error::new(problems.iter().map(describe).collect::<Vec<_>>().join("; "), CORRECT_IT)
+    Error::new(problems.iter().map(describe).collect::<Vec<_>>().join("; "), DEFAULT_HINT)
 }
 
 fn service_variables(document: &Table) -> Result<BTreeMap<String, Variables>, Error> {
-    let of_service = |(name, service): (&String, &Value)| {
+    let parse_service = |(name, service): (&String, &Value)| {
         let variables = service.get("environment").and_then(Value::as_table).into_iter().flatten();
         Ok((
             name.clone(),
             variables.map(|(name, value)| variable(name, value)).collect::<Result<_, Error>>()?,
         ))
     };
-    table(document, "service")?.into_iter().flatten().map(of_service).collect()
+    table(document, "service")?.into_iter().flatten().map(parse_service).collect()
 }
 
 /// Returns the parsed file, and its text.
 pub(crate) fn document(bytes: &[u8]) -> Result<(Table, String), Error> {
-    if MAX_BYTES < bytes.len() {
+    if bytes.len() > MAX_BYTES {
         return Err(Error::new(
             format!("is larger than {MAX_BYTES} bytes"),
             "move large values to other files",
@@ -66,14 +66,14 @@ pub(crate) fn document(bytes: &[u8]) -> Result<(Table, String), Error> {
     // Normalize line endings, so that multi-line values do not depend on git's checkout settings.
     let text = text.replace("\r\n", "\n");
     tomldepth::check(&text)
-        .map_err(|error| Error::new(format!("line {}: {error}", error.line), CORRECT_IT))?;
+        .map_err(|error| Error::new(format!("line {}: {error}", error.line), DEFAULT_HINT))?;
     let document = text.parse().map_err(|error: toml::de::Error| {
         let Some(span) = error.span() else {
-            return Error::new(format!("is not valid TOML: {}", error.message()), CORRECT_IT);
+            return Error::new(format!("is not valid TOML: {}", error.message()), DEFAULT_HINT);
         };
         let before = text.bytes().take(span.start);
         let line = 1 + before.filter(|byte| *byte == b'\n').count();
-        Error::new(format!("line {line} is not valid TOML: {}", error.message()), CORRECT_IT)
+        Error::new(format!("line {line} is not valid TOML: {}", error.message()), DEFAULT_HINT)
     })?;
     Ok((document, text))
 }
@@ -88,32 +88,33 @@ fn table<'a>(document: &'a Table, name: &str) -> Result<Option<&'a Table>, Error
 }
 
 fn schema(table: &Table) -> Result<Schema, Error> {
-    const MEANING: &str = "set generation to this release's schema version, and tolerates to the oldest one that works after its migration";
+    const HINT: &str = "set generation to this release's schema version, and tolerates to the oldest one that works after its migration";
     if let Some(key) = table.keys().find(|key| !["generation", "tolerates"].contains(&key.as_str())) {
         return Err(Error::new(
             format!("[schema] has the unknown key {key:?}"),
             "use only generation and tolerates",
         ));
     }
-    let number = |key: &str, least: u32| {
-        let value = table.get(key).ok_or_else(|| Error::new(format!("schema.{key} is missing"), MEANING))?;
-        let number = value.as_integer().and_then(|it| u32::try_from(it).ok()).filter(|it| least <= *it);
+    let number = |key: &str, min: u32| {
+        let value = table.get(key).ok_or_else(|| Error::new(format!("schema.{key} is missing"), HINT))?;
+        let number = value.as_integer().and_then(|it| u32::try_from(it).ok()).filter(|it| min <= *it);
         number.ok_or_else(|| {
-            Error::new(format!("schema.{key} must be a whole number, {least} to {}", u32::MAX), MEANING)
+            Error::new(format!("schema.{key} must be a whole number, {min} to {}", u32::MAX), HINT)
         })
     };
-    let (generation, tolerates) = (number("generation", 1)?, number("tolerates", 0)?);
+    let generation = number("generation", 1)?;
+    let tolerates = number("tolerates", 0)?;
     if generation < tolerates {
         return Err(Error::new(
             format!("schema.tolerates ({tolerates}) is above schema.generation ({generation})"),
-            MEANING,
+            HINT,
         ));
     }
     Ok(Schema { generation, tolerates })
 }
 
 fn variable(name: &str, value: &Value) -> Result<(String, String), Error> {
-    let invalid = |problem, next| Err(Error::new(format!("variable {name:?} {problem}"), next));
+    let invalid = |problem, hint| Err(Error::new(format!("variable {name:?} {problem}"), hint));
     let is_name = name.starts_with(|first: char| !first.is_ascii_digit())
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
     if !is_name {
@@ -123,7 +124,7 @@ fn variable(name: &str, value: &Value) -> Result<(String, String), Error> {
         return invalid("is set by Deployinator itself", "remove it, and push again");
     }
     match value {
-        Value::String(text) if text.contains('\0') => invalid("contains a NUL byte", CORRECT_IT),
+        Value::String(text) if text.contains('\0') => invalid("contains a NUL byte", DEFAULT_HINT),
         Value::String(text) => Ok((name.to_owned(), text.clone())),
         Value::Table(_) => invalid("is a table", "put a cluster name with dots in quotes"),
         _ => invalid("is not a string", "put its value in quotes"),

@@ -13,7 +13,8 @@ pub enum Remedy {
     Contract(ServiceName),
     /// Set the schema floor after a restore, and undo the migrations of these releases.
     SetSchema(u32, Vec<ReleaseId>, ServiceName),
-    /// Record the restore of this backup. Older clients can set the generation instead, if there is one.
+    /// Record the restore of this backup. The number, if any, is the schema generation that an older client can set
+    /// instead.
     RecordRestore(Revision, Option<u32>, ServiceName),
     /// Stop the service, and wait for all hosts.
     Stop(ServiceName),
@@ -66,7 +67,7 @@ pub enum Remedy {
 /// One segment of an [`Advice`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Part {
-    Words(String),
+    Text(String),
     Time(WallTime),
     /// The first step of a choice.
     Remedy(Remedy),
@@ -75,14 +76,14 @@ pub enum Part {
 }
 
 impl From<&str> for Part {
-    fn from(words: &str) -> Self {
-        Self::Words(words.to_owned())
+    fn from(text: &str) -> Self {
+        Self::Text(text.to_owned())
     }
 }
 
 impl From<String> for Part {
-    fn from(words: String) -> Self {
-        Self::Words(words)
+    fn from(text: String) -> Self {
+        Self::Text(text)
     }
 }
 
@@ -110,7 +111,7 @@ impl Advice {
         let mut choices: Vec<Vec<&Remedy>> = Vec::new();
         for part in &self.0 {
             match (part, choices.last_mut()) {
-                (Part::Words(_) | Part::Time(_), _) => (),
+                (Part::Text(_) | Part::Time(_), _) => (),
                 (Part::Then(remedy), Some(choice)) => choice.push(remedy),
                 (Part::Remedy(remedy) | Part::Then(remedy), _) => choices.push(vec![remedy]),
             }
@@ -122,7 +123,7 @@ impl Advice {
     #[must_use]
     pub fn text(&self, write: impl Fn(&Remedy) -> String, date: impl Fn(WallTime) -> String) -> String {
         let part = |part: &Part| match part {
-            Part::Words(words) => words.clone(),
+            Part::Text(text) => text.clone(),
             Part::Time(at) => date(*at),
             Part::Remedy(remedy) | Part::Then(remedy) => write(remedy),
         };
@@ -145,7 +146,7 @@ impl fmt::Display for Advice {
 
 impl fmt::Display for Remedy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let named = |host: &Option<HostId>| host.as_ref().map_or("a host".to_owned(), HostId::to_string);
+        let host_name = |host: &Option<HostId>| host.as_ref().map_or("a host".to_owned(), HostId::to_string);
         match self {
             Self::Contract(service) => write!(f, "contract {service}"),
             Self::SetSchema(generation, _, service) => {
@@ -183,9 +184,9 @@ impl fmt::Display for Remedy {
             Self::ImportSecrets(service) => write!(f, "import the secrets of {service}"),
             Self::Thaw => f.write_str("thaw"),
             Self::Admit(host) => write!(f, "admit {host}"),
-            Self::Exclude(host, None) => write!(f, "exclude {}", named(host)),
-            Self::Exclude(host, Some(service)) => write!(f, "exclude {} from {service}", named(host)),
-            Self::Remove(host) => write!(f, "remove {}", named(host)),
+            Self::Exclude(host, None) => write!(f, "exclude {}", host_name(host)),
+            Self::Exclude(host, Some(service)) => write!(f, "exclude {} from {service}", host_name(host)),
+            Self::Remove(host) => write!(f, "remove {}", host_name(host)),
             Self::FormWithout(host) => write!(f, "form without {host}"),
         }
     }

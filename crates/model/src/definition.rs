@@ -36,7 +36,7 @@ impl NewKey {
         self.path.strip_prefix("service.").unwrap_or(self.path)
     }
 
-    /// The refusal of a fleet below the key's level. `upgrade` says how to reach it.
+    /// The error message for a fleet whose level is too low for this key. `upgrade` says how to raise the level.
     #[must_use]
     pub fn refusal(self, upgrade: &str) -> String {
         let line = self.line.map(|line| format!(" (line {line})")).unwrap_or_default();
@@ -58,9 +58,9 @@ pub struct Definition {
     /// The commands `migrate` and `contract`.
     #[serde(default, skip_serializing_if = "Keys::is_empty")]
     pub tasks: Keys,
-    /// In the file's order, which is also that of a joint push.
+    /// The services in the file's order. A push to several services deploys them in this order too.
     pub services: Vec<ServiceDefinition>,
-    /// The definition of any service, for an image that names none. Its own name means nothing.
+    /// The definition used for every service if an image defines none. Its `name` is ignored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fallback: Option<ServiceDefinition>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -117,7 +117,7 @@ pub struct JobDefinition {
     pub timeout: Duration,
 }
 
-/// A cron expression and the name of its time zone. `apply` only compares them.
+/// A cron expression and the name of its time zone. The fleet machine compares these strings, but never parses them.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Schedule {
     pub cron: String,
@@ -163,7 +163,8 @@ impl Release {
             let tasks = release.definition.iter().flat_map(|definition| definition.tasks.clone());
             release.service(name).into_iter().flat_map(|service| service.keys.clone()).chain(tasks).collect()
         };
-        let (old, new) = (before.map(keys).unwrap_or_default(), keys(self));
+        let old = before.map(keys).unwrap_or_default();
+        let new = keys(self);
         let describe = |key: &String| match (old.get(key), new.get(key)) {
             (Some(old), Some(new)) => (old != new).then(|| format!("{key} = {new} (was {old})")),
             (Some(old), None) => Some(format!("{key} is removed (was {old})")),

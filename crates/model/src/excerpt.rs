@@ -8,9 +8,9 @@ pub const INSTANCE_HEADING: &str = "--- instance ";
 
 /// Stands for omitted lines.
 const GAP: &str = "[...]\n";
-/// The last messages are kept, because a chain of causes ends with its root.
+/// How many error messages to keep. The last ones are chosen, because a chain of causes ends with the root cause.
 const MAX_MESSAGES: usize = 3;
-/// A message is kept with the next lines, which continue it or name its location.
+/// The lines kept per message: the message and the following lines, which continue it or give its location.
 const MESSAGE_LINES: usize = 3;
 const MAX_MESSAGE_LINE_BYTES: usize = 500;
 
@@ -28,7 +28,7 @@ pub fn sections(output: &str) -> Vec<(&str, String)> {
     sections
 }
 
-/// The last `count` lines, after the error messages from above them.
+/// The last `count` lines of `output`, preceded by error messages from the omitted part.
 #[must_use]
 pub fn last_lines(output: &str, count: usize) -> String {
     let bytes: usize = output.split_inclusive('\n').rev().take(count).map(str::len).sum();
@@ -36,7 +36,7 @@ pub fn last_lines(output: &str, count: usize) -> String {
     messages(above, end) + end
 }
 
-/// At most `limit` bytes: the end, after the error messages from above it.
+/// Shortens `output` to at most `limit` bytes: its end, preceded by error messages from the omitted part.
 #[must_use]
 pub fn last_bytes(output: &str, limit: usize) -> String {
     let (above, end) = split_end(output, limit);

@@ -1,12 +1,12 @@
-//! A host's notice about a service that has left its configuration. Notices travel as text, so the agent and the CLI
-//! share this wording.
+//! A host's notice about a service that was removed from its configuration, but still has files or processes there.
+//! Notices are sent as plain text, so the agent formats them and the CLI parses them with this module.
 
 use crate::HostId;
 
-/// Older agents use this phrase too.
+/// The phrase that identifies such a notice. It must not change, because older agents send it too.
 const MARKER: &str = ", which is not in its configuration";
 
-/// `pid` is a process of the service, if it still runs.
+/// Formats the notice. `pid` is a process of the service, if one is still running.
 #[must_use]
 pub fn text(service: &str, host: &HostId, pid: Option<u32>) -> String {
     let remove = format!("`deployinator remove {service} --host {host}`");

@@ -12,32 +12,34 @@ const REDACTED: &str = "redacted";
 /// Escapes a line so that it cannot move the cursor, start another line or issue a workflow command. Control characters
 /// appear in caret notation.
 #[must_use]
-pub fn neutral(text: &str) -> Cow<'_, str> {
+pub fn sanitize(text: &str) -> Cow<'_, str> {
     let text = text.strip_suffix('\r').unwrap_or(text);
     if !text.contains(needs_escape) && !text.contains("##") {
         return Cow::Borrowed(text);
     }
-    let mut shown = String::with_capacity(text.len() + 8);
+    let mut escaped = String::with_capacity(text.len() + 8);
     for c in text.chars() {
         match c {
-            '\x7f' => shown.push_str("^?"),
-            '\0'..'\x20' if c != '\t' => shown.extend(['^', char::from(c as u8 + b'@')]),
-            c if needs_escape(c) => drop(write!(shown, "<U+{:04X}>", u32::from(c))),
-            c => shown.push(c),
+            '\x7f' => escaped.push_str("^?"),
+            '\0'..'\x20' if c != '\t' => escaped.extend(['^', char::from(c as u8 + b'@')]),
+            c if needs_escape(c) => drop(write!(escaped, "<U+{:04X}>", u32::from(c))),
+            c => escaped.push(c),
         }
     }
-    Cow::Owned(WORKFLOW_COMMANDS.iter().fold(shown, |shown, (command, inert)| shown.replace(command, inert)))
+    Cow::Owned(
+        WORKFLOW_COMMANDS.iter().fold(escaped, |escaped, (command, inert)| escaped.replace(command, inert)),
+    )
 }
 
-/// Applies [`neutral`] to each line.
+/// Applies [`sanitize`] to each line.
 #[must_use]
-pub fn neutral_lines(text: &str) -> String {
-    text.split('\n').map(neutral).collect::<Vec<_>>().join("\n")
+pub fn sanitize_lines(text: &str) -> String {
+    text.split('\n').map(sanitize).collect::<Vec<_>>().join("\n")
 }
 
-/// The same JSON value, with everything escaped that [`neutral`] would replace.
+/// The same JSON value, with everything escaped that [`sanitize`] would replace.
 #[must_use]
-pub fn neutral_json(json: &str) -> Cow<'_, str> {
+pub fn sanitize_json(json: &str) -> Cow<'_, str> {
     let is_raw = |c: char| c != '\n' && needs_escape(c);
     if !json.contains(is_raw) && !json.contains("##") {
         return Cow::Borrowed(json);
@@ -67,7 +69,8 @@ fn needs_escape(c: char) -> bool {
 /// Replaces the query of each web address in `text` that carries a credential. JSON stays valid.
 #[must_use]
 pub fn redact(text: &str) -> Cow<'_, str> {
-    let (mut redacted, mut copied) = (String::new(), 0);
+    let mut redacted = String::new();
+    let mut copied = 0;
     for (at, _) in text.match_indices("://") {
         if at < copied || !(text[..at].ends_with("http") || text[..at].ends_with("https")) {
             continue;
@@ -101,9 +104,9 @@ mod tests {
 
     #[test]
     fn terminal_and_ci_commands_are_escaped() {
-        assert_eq!(neutral("a\x1b[2J\rb\nc\u{9b}\u{202e}\td\r"), "a^[[2J^Mb^Jc<U+009B><U+202E>\td");
-        assert_eq!(neutral("x ###[error]y ##vso[task.complete]"), "x ### [error]y ## vso[task.complete]");
-        assert_eq!(neutral("::1 - GET / ## ü"), "::1 - GET / ## ü");
+        assert_eq!(sanitize("a\x1b[2J\rb\nc\u{9b}\u{202e}\td\r"), "a^[[2J^Mb^Jc<U+009B><U+202E>\td");
+        assert_eq!(sanitize("x ###[error]y ##vso[task.complete]"), "x ### [error]y ## vso[task.complete]");
+        assert_eq!(sanitize("::1 - GET / ## ü"), "::1 - GET / ## ü");
         assert_eq!(without_commands("a ::b\n  ::error::c\n"), "a ::b\n  : :error::c\n");
     }
 
@@ -111,14 +114,14 @@ mod tests {
     fn json_keeps_its_value() {
         let value = serde_json::json!({ "text": "###[error] ##[x] \u{9b}\u{7f}\u{2028}\n" });
         let json = value.to_string();
-        let shown = neutral_json(&json);
-        assert!(shown.is_ascii() && !shown.contains("##["), "{shown}");
-        assert_eq!(serde_json::from_str::<serde_json::Value>(&shown).unwrap(), value);
+        let escaped = sanitize_json(&json);
+        assert!(escaped.is_ascii() && !escaped.contains("##["), "{escaped}");
+        assert_eq!(serde_json::from_str::<serde_json::Value>(&escaped).unwrap(), value);
     }
 
     #[test]
     fn only_queries_with_a_credential_are_hidden() {
-        for (text, shown) in [
+        for (text, expected) in [
             ("read https://h/a?private_token=x: 401", "read https://h/a?redacted: 401"),
             ("http://h/a?v=1&API_KEY=x#sha256=00", "http://h/a?redacted#sha256=00"),
             (
@@ -127,8 +130,8 @@ mod tests {
             ),
             ("http://h/a?next=https://g/b?token=1", "http://h/a?next=https://g/b?redacted"),
         ] {
-            assert_eq!(redact(text), shown);
-            assert!(!has_token(shown));
+            assert_eq!(redact(text), expected);
+            assert!(!has_token(expected));
         }
         for plain in ["https://h/a?build=3", "s3://b/k?region=eu-west-1", "https://h/token=1", "ü://?key=1"]
         {

@@ -47,8 +47,8 @@ pub struct Policy {
     /// When `bin/contract` runs.
     #[serde(skip_serializing_if = "crate::is_default")]
     pub contract_after: ContractAfter,
-    /// A service whose database this one shares. Removing the key does not end the sharing. To end it, set the key to
-    /// this service's own name, which works only if no other service's policy names this one.
+    /// A service whose database this service shares. Removing `schema_of` does not end the sharing. To end it, set
+    /// `schema_of` to this service's own name; that works only if no other service's `schema_of` names this service.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub schema_of: Option<ServiceName>,
     /// Replaces `max_unavailable` with a share of the hosts that count toward capacity.
@@ -282,7 +282,7 @@ mod tests {
             "service": "web", "by": { "name": "", "reason": "" }, "request": { "set_policy": { "policy": policy } },
         } } });
         let read: Command = serde_json::from_value(entry).unwrap();
-        let sets_default_policy = |act| matches!(act, crate::fleet::Act::Ask { request: Request::SetPolicy { policy }, .. } if policy == DEFAULTS);
-        assert!(sets_default_policy(read.act));
+        let sets_default_policy = |mutation| matches!(mutation, crate::fleet::Mutation::Request { request: Request::SetPolicy { policy }, .. } if policy == DEFAULTS);
+        assert!(sets_default_policy(read.mutation));
     }
 }

@@ -107,8 +107,8 @@ pub struct Release {
     pub source: String,
     /// Whether the release has a migration: `bin/migrate`, or `migrate` in its `deployinator.toml`.
     pub migrates: bool,
-    /// Present if the release's `deployinator.toml` has any Deployinator table, which older agents would ignore. All
-    /// fields are zero without `[schema]`.
+    /// Present if the release's `deployinator.toml` has any table that Deployinator reads, even if it has no `[schema]`;
+    /// all fields are then zero. Its presence marks a release whose tables older agents would ignore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schema: Option<Schema>,
     /// Present if its `deployinator.toml` defines services, and for every image. Needs fleet level 4.
@@ -132,8 +132,8 @@ pub struct Schema {
     pub contract_digest: ContractDigest,
 }
 
-/// A digest of the script `bin/contract`, used only for warnings. Older agents omit it, and a release must be equal to
-/// itself regardless, so all values compare as equal.
+/// A digest of the script `bin/contract`, used only for warnings. All values compare as equal, because older agents
+/// omit the digest, and their copy of a [`Release`] must still equal the original.
 #[derive(Debug, Clone, Copy, Eq, Default, Serialize, Deserialize)]
 pub struct ContractDigest(pub Option<u32>);
 

@@ -14,10 +14,10 @@ use crate::{Fence, ids::InvalidId, time::WallTime};
 /// The maximum number of secrets of one service.
 pub const MAX_SECRETS: usize = 200;
 pub const MAX_NAME_BYTES: usize = 128;
-/// The limit for all names of one change, whose signed call must fit in a header.
+/// The limit on the total size of the names in one change. They are part of a signed call, which must fit in a header.
 pub const MAX_NAMES_BYTES: usize = 8 << 10;
 pub const MAX_VALUE_BYTES: usize = 64 << 10;
-/// The limit for all values of a service. Quoted, they still fit in an environment file.
+/// The limit on the total size of a service's values, chosen so that they fit in an environment file even when quoted.
 pub const MAX_TOTAL_BYTES: usize = 480 << 10;
 
 const RESERVED: [&str; 4] = ["PORT", "NOTIFY_SOCKET", "LISTEN_FDS", "LISTEN_PID"];
@@ -29,8 +29,10 @@ pub fn is_reserved(name: &str) -> bool {
     RESERVED.contains(&name) || name.starts_with("DEPLOYINATOR_")
 }
 
+/// Validates a secret's name.
+///
 /// # Errors
-/// The problem. It does not quote a malformed name, which may be a misplaced value.
+/// The name is malformed or reserved. The message does not quote a malformed name, which may be a misplaced value.
 pub fn check_name(name: &str) -> Result<(), String> {
     let is_name = name.starts_with(|first: char| !first.is_ascii_digit())
         && name.len() <= MAX_NAME_BYTES
@@ -46,13 +48,15 @@ pub fn check_name(name: &str) -> Result<(), String> {
     Ok(())
 }
 
+/// Validates a secret's value.
+///
 /// # Errors
-/// The problem, without the value.
+/// The value contains a NUL byte or is too large. The message never includes the value.
 pub fn check_value(name: &str, value: &str) -> Result<(), String> {
     if value.contains('\0') {
         return Err(format!("the value of {name} contains a NUL byte, which no variable can hold"));
     }
-    if MAX_VALUE_BYTES < value.len() {
+    if value.len() > MAX_VALUE_BYTES {
         return Err(format!("the value of {name} is larger than {} KiB", MAX_VALUE_BYTES >> 10));
     }
     Ok(())
@@ -67,7 +71,7 @@ pub fn list(names: impl IntoIterator<Item = impl fmt::Display>) -> String {
     }
 }
 
-/// The random id of the values that one command has sent. With a name, it identifies a value.
+/// The random id of a batch: the values that one command has set. A batch id and a secret's name identify a value.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct BatchId(Arc<str>);
@@ -122,27 +126,29 @@ pub struct Version {
 
 /// The secrets that a host has on disk.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Held {
+pub struct StoredSecrets {
     /// The assigned versions that are complete.
     pub versions: BTreeSet<Fence>,
     /// The staged batches that are complete.
     pub staged: BTreeSet<BatchId>,
-    /// Why the rest is missing.
-    pub trouble: Option<String>,
+    /// Why the host could not get the other assigned secrets.
+    #[serde(rename = "trouble")]
+    pub fetch_error: Option<String>,
 }
 
 /// The secrets that a host must have for one service.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Assigned {
+pub struct AssignedSecrets {
     pub is_granted: bool,
     pub current: Option<Fence>,
     pub versions: Vec<Arc<Version>>,
     pub staged: Entries,
-    /// The fleet's record of this host.
-    pub held: Held,
+    /// The secrets that this host has on disk, according to the fleet.
+    #[serde(rename = "held")]
+    pub stored: StoredSecrets,
 }
 
-impl Assigned {
+impl AssignedSecrets {
     /// The batch and name of each value. Empty without a grant.
     #[must_use]
     pub fn values(&self) -> BTreeSet<(&BatchId, &String)> {

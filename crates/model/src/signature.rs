@@ -12,7 +12,7 @@ use crate::{ClusterId, ReleaseId, ServiceName};
 /// The namespace for `ssh-keygen -Y`: a signature for anything else, such as a commit, does not count.
 pub const NAMESPACE: &str = "release@deployinator";
 /// The maximum number of signers that a host may require.
-pub const PEOPLE_LIMIT: usize = 8;
+pub const MAX_REQUIRED_SIGNERS: usize = 8;
 /// The prefix of a staging error that means only signatures are missing. It is plain text in an ordinary report, so
 /// that older agents can still read the log.
 pub const UNSIGNED: &str = "too few signatures";
@@ -48,13 +48,14 @@ pub struct Signature {
 }
 
 impl Signature {
-    /// Checks the signature's format and size. `apply` stores the error, so its wording is frozen.
+    /// Checks the signature's format and size. `apply` stores the error in the replicated state, so its wording must
+    /// never change.
     ///
     /// # Errors
     /// Returns the violated requirement.
     pub fn check_form(&self) -> Result<(), &'static str> {
         check_content(&self.content)?;
-        if SIGNATURE_LIMIT_BYTES < self.armored.len() {
+        if self.armored.len() > SIGNATURE_LIMIT_BYTES {
             return Err("a signature must be at most 4096 bytes long");
         }
         if !self.armored.starts_with("-----BEGIN SSH SIGNATURE-----") {

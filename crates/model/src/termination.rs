@@ -37,14 +37,14 @@ impl Initiator {
 
     /// The initiator that made a request, or `None` if a real operator made it.
     #[must_use]
-    pub fn of(by: &Operator) -> Option<Self> {
-        Self::named(&by.name)
+    pub fn from_operator(by: &Operator) -> Option<Self> {
+        Self::from_name(&by.name)
     }
 
     /// The inverse of [`Self::name`].
     #[must_use]
-    pub fn named(name: &str) -> Option<Self> {
-        [Self::Group, Self::Spot].into_iter().find(|taker| taker.name() == name)
+    pub fn from_name(name: &str) -> Option<Self> {
+        [Self::Group, Self::Spot].into_iter().find(|initiator| initiator.name() == name)
     }
 
     fn operator(self, reason: &str) -> Operator {
@@ -55,7 +55,7 @@ impl Initiator {
 /// The cloud's notice that it is about to terminate the host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Notice {
-    pub taker: Initiator,
+    pub initiator: Initiator,
     /// A description for display.
     pub reason: String,
 }
@@ -65,30 +65,30 @@ pub struct Notice {
 pub fn requests(
     notice: Option<&Notice>,
     host: &HostId,
-    known: &Assignment,
+    assignment: &Assignment,
 ) -> Vec<(ServiceName, Operator, Request)> {
     let mut requests = Vec::new();
-    let cloud = |by: &Option<Operator>| by.as_ref().and_then(Initiator::of);
-    for (service, here) in &known.services {
-        let mut ask = |by: Operator, request| requests.push((service.clone(), by, request));
+    let initiator_of = |by: &Option<Operator>| by.as_ref().and_then(Initiator::from_operator);
+    for (service, assigned) in &assignment.services {
+        let mut push = |by: Operator, request| requests.push((service.clone(), by, request));
         let host = host.clone();
-        if let Some(Notice { taker, reason }) = notice {
+        if let Some(Notice { initiator, reason }) = notice {
             // An assignment with `parked` but no `parked_by` comes from an older agent, which does not report
             // exclusions either.
-            if here.excluded_by.is_none() && (!here.parked || here.parked_by.is_some()) {
+            if assigned.excluded_by.is_none() && (!assigned.parked || assigned.parked_by.is_some()) {
                 // An excluded host does not count toward capacity, so it need not wait for a slot.
-                ask(taker.operator(reason), Request::Exclude { host: host.clone() });
+                push(initiator.operator(reason), Request::Exclude { host: host.clone() });
             }
-            if !here.parked {
-                ask(taker.operator(reason), Request::Drain { host });
+            if !assigned.parked {
+                push(initiator.operator(reason), Request::Drain { host });
             }
             continue;
         }
-        if let Some(taker) = cloud(&here.excluded_by) {
-            ask(taker.operator(CANCELLED_REASON), Request::Include { host: host.clone() });
+        if let Some(initiator) = initiator_of(&assigned.excluded_by) {
+            push(initiator.operator(CANCELLED_REASON), Request::Include { host: host.clone() });
         }
-        if let Some(taker) = cloud(&here.parked_by) {
-            ask(taker.operator(CANCELLED_REASON), Request::Admit { host });
+        if let Some(initiator) = initiator_of(&assigned.parked_by) {
+            push(initiator.operator(CANCELLED_REASON), Request::Admit { host });
         }
     }
     requests
@@ -99,11 +99,11 @@ pub fn requests(
 pub struct TerminatingService<'a> {
     pub phase: PhaseKind,
     /// The fleet has accepted the drain request, but has not had time to act on it.
-    pub is_asked: bool,
+    pub drain_requested: bool,
     /// Whether the service is behind a load balancer.
-    pub headful: bool,
+    pub has_balancer: bool,
     /// The target's health; `None` until the balancer has been queried.
-    pub standing: Option<&'a TargetHealth>,
+    pub target_health: Option<&'a TargetHealth>,
 }
 
 /// The remaining work before the host may terminate.
@@ -123,13 +123,13 @@ impl TerminatingService<'_> {
     /// The remaining work for this service.
     #[must_use]
     pub fn remaining(self) -> Remaining {
-        match (self.phase, self.standing) {
+        match (self.phase, self.target_health) {
             (PhaseKind::Parked, _) => Remaining::Nothing,
             (PhaseKind::Draining | PhaseKind::Stopping, _) => Remaining::Wait,
-            (PhaseKind::Steady | PhaseKind::Granted, _) if self.is_asked => Remaining::Wait,
-            (PhaseKind::Steady | PhaseKind::Granted, _) if !self.headful => Remaining::Nothing,
+            (PhaseKind::Steady | PhaseKind::Granted, _) if self.drain_requested => Remaining::Wait,
+            (PhaseKind::Steady | PhaseKind::Granted, _) if !self.has_balancer => Remaining::Nothing,
             // The service is drained after its current change.
-            _ if !self.headful => Remaining::Wait,
+            _ if !self.has_balancer => Remaining::Wait,
             (_, None) => Remaining::AskBalancer,
             // This also applies during a change, which may never finish. The host will not be registered again.
             (_, Some(TargetHealth::Absent)) => Remaining::Nothing,
@@ -151,7 +151,7 @@ mod tests {
     }
 
     fn terminated() -> Notice {
-        Notice { taker: Initiator::Group, reason: "it ends".into() }
+        Notice { initiator: Initiator::Group, reason: "it ends".into() }
     }
 
     fn by(name: &str) -> Option<Operator> {
@@ -160,7 +160,7 @@ mod tests {
 
     /// An assignment with one service, excluded and drained by the given operators.
     fn assignment(excluded_by: Option<Operator>, parked_by: Option<Operator>) -> Assignment {
-        let here = ServiceAssignment {
+        let assigned = ServiceAssignment {
             held_by_system: false,
             falls_back: false,
             overlap: None,
@@ -177,7 +177,7 @@ mod tests {
             staged: Default::default(),
             policy: Default::default(),
         };
-        Assignment { services: [("web".parse().unwrap(), here)].into(), ..Assignment::default() }
+        Assignment { services: [("web".parse().unwrap(), assigned)].into(), ..Assignment::default() }
     }
 
     /// The resulting requests, each with its operator's name.
@@ -203,7 +203,7 @@ mod tests {
     #[test]
     fn drain_without_an_operator_is_not_repeated() {
         let mut assignment = assignment(None, by("ann"));
-        assignment.services.values_mut().for_each(|here| here.parked_by = None);
+        assignment.services.values_mut().for_each(|assigned| assigned.parked_by = None);
         assert_eq!(requested(Some(&terminated()), &assignment), []);
         assert_eq!(requested(None, &assignment), []);
     }
@@ -226,9 +226,13 @@ mod tests {
         let absent = TargetHealth::Absent;
         let draining = TargetHealth::Draining;
         let serves = TargetHealth::InService;
-        let leaving =
-            |phase, is_asked, standing| TerminatingService { phase, is_asked, headful: true, standing };
-        for (phase, is_asked, standing, left) in [
+        let leaving = |phase, drain_requested, target_health| TerminatingService {
+            phase,
+            drain_requested,
+            has_balancer: true,
+            target_health,
+        };
+        for (phase, drain_requested, target_health, expected) in [
             (Parked, true, None, Remaining::Nothing),
             (Draining, true, Some(&absent), Remaining::Wait),
             // The process is shutting down, and may still have work to finish.
@@ -246,17 +250,22 @@ mod tests {
             (Soaking, true, Some(&serves), Remaining::Wait),
             (Soaking, false, Some(&serves), Remaining::Wait),
         ] {
-            let found = leaving(phase, is_asked, standing).remaining();
-            assert_eq!(found, left, "{phase}, asked: {is_asked}, {standing:?}");
+            let actual = leaving(phase, drain_requested, target_health).remaining();
+            assert_eq!(actual, expected, "{phase}, drain requested: {drain_requested}, {target_health:?}");
         }
-        for (phase, is_asked, left) in [
+        for (phase, drain_requested, expected) in [
             (Steady, true, Remaining::Wait),
             (Steady, false, Remaining::Nothing),
             (Soaking, true, Remaining::Wait),
             (Parked, true, Remaining::Nothing),
         ] {
-            let headless = TerminatingService { headful: false, ..leaving(phase, is_asked, None) };
-            assert_eq!(headless.remaining(), left, "{phase}, asked: {is_asked}, headless");
+            let headless =
+                TerminatingService { has_balancer: false, ..leaving(phase, drain_requested, None) };
+            assert_eq!(
+                headless.remaining(),
+                expected,
+                "{phase}, drain requested: {drain_requested}, headless"
+            );
         }
     }
 }

@@ -7,7 +7,7 @@
 
 /// Why the input could not be decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum NotText {
+pub enum DecodeError {
     /// The input is not UTF-8, and has no UTF-16 byte-order mark.
     #[error("must be UTF-8 text, but line {line} is in another encoding: save it as UTF-8")]
     Encoding {
@@ -26,29 +26,29 @@ pub enum NotText {
 ///
 /// # Errors
 /// The input is neither valid UTF-8 nor valid UTF-16 with a byte-order mark.
-pub fn decode(bytes: &[u8]) -> Result<String, NotText> {
+pub fn decode(bytes: &[u8]) -> Result<String, DecodeError> {
     match bytes {
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        [first, second, ..] if (*first == 0) != (*second == 0) => Err(NotText::Unmarked),
+        [first, second, ..] if (*first == 0) != (*second == 0) => Err(DecodeError::Unmarked),
         _ => {
             let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
             let text = str::from_utf8(bytes).map_err(|error| {
                 let before = &bytes[..error.valid_up_to()];
-                NotText::Encoding { line: 1 + before.iter().filter(|byte| **byte == b'\n').count() }
+                DecodeError::Encoding { line: 1 + before.iter().filter(|byte| **byte == b'\n').count() }
             })?;
             Ok(text.to_owned())
         }
     }
 }
 
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, NotText> {
+fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, DecodeError> {
     let (units, rest) = bytes.as_chunks::<2>();
     if !rest.is_empty() {
-        return Err(NotText::Damaged);
+        return Err(DecodeError::Damaged);
     }
-    let units: Vec<u16> = units.iter().map(|two| unit(*two)).collect();
-    String::from_utf16(&units).map_err(|_| NotText::Damaged)
+    let units: Vec<u16> = units.iter().map(|pair| unit(*pair)).collect();
+    String::from_utf16(&units).map_err(|_| DecodeError::Damaged)
 }
 
 #[cfg(test)]
@@ -78,10 +78,10 @@ mod tests {
 
     #[test]
     fn decode_rejects_ambiguous_or_damaged_text() {
-        assert_eq!(decode(b"a = 1\n# caf\xe9\n"), Err(NotText::Encoding { line: 2 }));
-        assert_eq!(decode(&utf16(0xfeff, u16::to_le_bytes)[2..]), Err(NotText::Unmarked));
-        assert_eq!(decode(&utf16(0xfeff, u16::to_be_bytes)[2..]), Err(NotText::Unmarked));
-        assert_eq!(decode(b"\xff\xfea"), Err(NotText::Damaged));
-        assert_eq!(decode(b"\xff\xfe\x00\xd8"), Err(NotText::Damaged), "unpaired surrogate");
+        assert_eq!(decode(b"a = 1\n# caf\xe9\n"), Err(DecodeError::Encoding { line: 2 }));
+        assert_eq!(decode(&utf16(0xfeff, u16::to_le_bytes)[2..]), Err(DecodeError::Unmarked));
+        assert_eq!(decode(&utf16(0xfeff, u16::to_be_bytes)[2..]), Err(DecodeError::Unmarked));
+        assert_eq!(decode(b"\xff\xfea"), Err(DecodeError::Damaged));
+        assert_eq!(decode(b"\xff\xfe\x00\xd8"), Err(DecodeError::Damaged), "unpaired surrogate");
     }
 }

@@ -33,8 +33,11 @@ pub trait Balancer: Send + Sync + 'static {
     async fn leave(&self, target: &Target) -> Result<Option<Duration>, Fault>;
     /// Queries the target's current health.
     async fn health(&self, target: &Target) -> Result<TargetHealth, Fault>;
-    /// Like [`Self::health`], but may reuse another caller's response if it is at most `age` old. Also returns the response's age.
-    /// `age` is above one second only on an idle host, where a balancer with costly queries may also repeat its own last good response.
+    /// Like [`Self::health`], but may reuse another caller's response if it is at most `age` old. Also returns the
+    /// response's age.
+    ///
+    /// Only a host without a change in progress passes an `age` above one second. In that case, a balancer whose queries
+    /// are costly may also return its own last good response again.
     async fn health_within(&self, target: &Target, age: Duration) -> Result<(TargetHealth, Duration), Fault> {
         let _ = age;
         Ok((self.health(target).await?, Duration::ZERO))
@@ -55,8 +58,8 @@ pub trait Balancer: Send + Sync + 'static {
 /// Operations on whole target groups. The leader performs them for all hosts, because the hosts share a rate limit.
 #[async_trait]
 pub trait BalancerGroups: Send + Sync + 'static {
-    /// A target's health in `group`, from a response that is at most `age` old, and that response's age. The target's
-    /// port is the group's.
+    /// Returns a target's health in `group`, from a response that is at most `age` old, and that response's age. The
+    /// port in `target` must be the one that is registered in this group.
     async fn health(
         &self,
         group: &str,
@@ -64,13 +67,14 @@ pub trait BalancerGroups: Send + Sync + 'static {
         age: Duration,
     ) -> Result<(TargetHealth, Duration), Fault>;
 
-    /// Deregisters the unhealthy targets that `group` has at `port` of these addresses.
-    async fn sweep(&self, group: &str, port: u16, addresses: &BTreeSet<IpAddr>) -> Result<Swept, Fault>;
+    /// Deregisters from `group` each unhealthy target that has one of these `addresses` and this `port`.
+    async fn sweep(&self, group: &str, port: u16, addresses: &BTreeSet<IpAddr>)
+    -> Result<SweepResult, Fault>;
 }
 
 /// The result of [`BalancerGroups::sweep`]. Targets are written `address:port`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Swept {
+pub struct SweepResult {
     /// The targets that were deregistered.
     pub deregistered: Vec<String>,
     /// The targets that stay registered, because they are not unhealthy.
@@ -82,17 +86,17 @@ pub struct Swept {
 /// is only one entry.
 #[must_use]
 pub fn combine_health<N: std::fmt::Display>(all: &[(N, TargetHealth)]) -> TargetHealth {
-    let is = |wanted: &[TargetHealth]| all.iter().all(|(_, one)| wanted.contains(one));
+    let all_in = |wanted: &[TargetHealth]| all.iter().all(|(_, health)| wanted.contains(health));
     let named = |name: &N, reason: &str| match all {
         [_] => reason.to_owned(),
         _ => format!("{name}: {reason}"),
     };
-    let unhealthy = all.iter().find_map(|(name, one)| match one {
+    let unhealthy = all.iter().find_map(|(name, health)| match health {
         TargetHealth::Unhealthy { reason } => Some(TargetHealth::Unhealthy { reason: named(name, reason) }),
         _ => None,
     });
     let unused = || {
-        all.iter().find_map(|(name, one)| match one {
+        all.iter().find_map(|(name, health)| match health {
             TargetHealth::Unused { reason } => Some(TargetHealth::Unused { reason: named(name, reason) }),
             _ => None,
         })
@@ -100,10 +104,10 @@ pub fn combine_health<N: std::fmt::Display>(all: &[(N, TargetHealth)]) -> Target
     // Unhealthy takes precedence: it describes the process, whatever state the other entries are in.
     match unhealthy.or_else(unused) {
         Some(bad) => bad,
-        None if is(&[TargetHealth::Absent]) => TargetHealth::Absent,
-        None if is(&[TargetHealth::InService]) => TargetHealth::InService,
+        None if all_in(&[TargetHealth::Absent]) => TargetHealth::Absent,
+        None if all_in(&[TargetHealth::InService]) => TargetHealth::InService,
         // No target receives new requests. If one still does, the deregistration has not taken effect.
-        None if is(&[TargetHealth::Absent, TargetHealth::Draining]) => TargetHealth::Draining,
+        None if all_in(&[TargetHealth::Absent, TargetHealth::Draining]) => TargetHealth::Draining,
         None => TargetHealth::Initial,
     }
 }
@@ -120,7 +124,7 @@ mod tests {
         let initial = TargetHealth::Initial;
         let in_service = TargetHealth::InService;
         let draining = TargetHealth::Draining;
-        for (all, one) in [
+        for (all, expected) in [
             (vec![&absent, &absent], TargetHealth::Absent),
             (vec![&in_service, &in_service], TargetHealth::InService),
             (vec![&in_service, &absent], TargetHealth::Initial),
@@ -137,9 +141,10 @@ mod tests {
             (vec![&unused("no listener"), &unhealthy("502")], unhealthy("instance 1: 502")),
             (vec![&initial], TargetHealth::Initial),
         ] {
-            let named = |(number, one): (usize, &TargetHealth)| (format!("instance {number}"), one.clone());
+            let named =
+                |(number, health): (usize, &TargetHealth)| (format!("instance {number}"), health.clone());
             let all: Vec<_> = all.into_iter().enumerate().map(named).collect();
-            assert_eq!(combine_health(&all), one, "{all:?}");
+            assert_eq!(combine_health(&all), expected, "{all:?}");
         }
     }
 }

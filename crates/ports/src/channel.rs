@@ -47,23 +47,23 @@ pub enum Address {
         region: Option<String>,
     },
     /// An HTTPS URL.
-    Https(Web),
+    Https(HttpUrl),
     /// A plaintext HTTP URL.
-    Http(Web),
+    Http(HttpUrl),
     /// An absolute path on the host that polls.
     File(PathBuf),
 }
 
 /// An HTTP or HTTPS URL without its scheme.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Web {
+pub struct HttpUrl {
     /// The host, and the port if specified.
     pub authority: String,
     /// The path and query, starting with `/`.
     pub path: String,
 }
 
-impl Web {
+impl HttpUrl {
     /// The host, without port or brackets.
     #[must_use]
     pub fn host(&self) -> &str {
@@ -147,15 +147,15 @@ fn s3(rest: &str) -> Option<Address> {
                 .bytes()
                 .all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-.".contains(&byte))
     };
-    let named = is_valid(bucket) && !key.is_empty() && region.is_none_or(is_valid);
+    let is_well_formed = is_valid(bucket) && !key.is_empty() && region.is_none_or(is_valid);
     let region = region.map(str::to_owned);
-    named.then(|| Address::S3 { bucket: bucket.to_owned(), key: key.to_owned(), region })
+    is_well_formed.then(|| Address::S3 { bucket: bucket.to_owned(), key: key.to_owned(), region })
 }
 
-fn web(rest: &str) -> Option<Web> {
+fn web(rest: &str) -> Option<HttpUrl> {
     let rest = rest.strip_prefix("//")?;
     let (authority, path) = rest.split_at(rest.find('/')?);
-    let web = Web { authority: authority.to_owned(), path: path.to_owned() };
+    let web = HttpUrl { authority: authority.to_owned(), path: path.to_owned() };
     let has_port = authority.rsplit_once(':').is_some_and(|(_, port)| !port.contains(']'));
     let is_valid = !web.host().is_empty()
         && !authority.contains(['@', '?'])
@@ -166,7 +166,7 @@ fn web(rest: &str) -> Option<Web> {
 
 fn file(rest: &str) -> Option<Address> {
     let path = rest.strip_prefix("//").unwrap_or(rest);
-    let is_valid = path.starts_with('/') && 1 < path.len() && !path.contains('\0');
+    let is_valid = path.starts_with('/') && path.len() > 1 && !path.contains('\0');
     is_valid.then(|| Address::File(path.into()))
 }
 
@@ -178,8 +178,8 @@ impl fmt::Display for Address {
             Self::S3 { bucket, key, region: Some(region) } => {
                 write!(f, "s3://{bucket}/{key}?region={region}")
             }
-            Self::Https(Web { authority, path }) => write!(f, "https://{authority}{path}"),
-            Self::Http(Web { authority, path }) => write!(f, "http://{authority}{path}"),
+            Self::Https(HttpUrl { authority, path }) => write!(f, "https://{authority}{path}"),
+            Self::Http(HttpUrl { authority, path }) => write!(f, "http://{authority}{path}"),
             Self::File(path) => write!(f, "file:{}", path.display()),
         }
     }

@@ -11,7 +11,7 @@ pub mod fake;
 
 /// A host as the inventory lists it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Listed {
+pub struct ListedHost {
     pub host: HostId,
     /// The agent's listen address.
     pub address: SocketAddr,
@@ -32,7 +32,7 @@ pub enum ListedState {
 }
 
 /// The agent addresses of the hosts that are [`ListedState::Present`].
-pub fn present(listed: &[Listed]) -> impl Iterator<Item = SocketAddr> + '_ {
+pub fn present(listed: &[ListedHost]) -> impl Iterator<Item = SocketAddr> + '_ {
     listed.iter().filter(|listed| listed.state == ListedState::Present).map(|listed| listed.address)
 }
 
@@ -40,21 +40,21 @@ pub fn present(listed: &[Listed]) -> impl Iterator<Item = SocketAddr> + '_ {
 #[async_trait]
 pub trait Inventory: Send + Sync + 'static {
     /// All hosts that the inventory knows now.
-    async fn list(&self) -> Result<Vec<Listed>, Fault>;
+    async fn list(&self) -> Result<Vec<ListedHost>, Fault>;
     /// Whether all hosts share one rate limit, so that the leader should query on their behalf.
     fn is_shared(&self) -> bool {
         false
     }
 
-    /// Whether [`Listed::launched`] is a time in seconds, and not only an order.
+    /// Whether [`ListedHost::launched`] is a time in seconds, and not only an order.
     fn has_launch_times(&self) -> bool {
         false
     }
 
     /// Sets whether this agent queries on behalf of all hosts, or only for itself. A rate-limited inventory may refresh
     /// more often for the former.
-    fn set_leading(&self, all: bool) {
-        let _ = all;
+    fn set_leading(&self, is_leader: bool) {
+        let _ = is_leader;
     }
     /// Returns those of the unlisted `hosts` that are known to be terminated. The lookup may continue in the
     /// background, so call again later. A host's absence from the result proves nothing.

@@ -25,7 +25,7 @@ pub use async_trait::async_trait;
 pub use balancer::{Balancer, BalancerGroups, Target, TargetHealth};
 pub use channel::Channel;
 pub use fault::{Fault, FaultKind};
-pub use inventory::{Inventory, Listed, ListedState};
+pub use inventory::{Inventory, ListedHost, ListedState};
 pub use lifecycle::Lifecycle;
 pub use origin::Origin;
 pub use parcels::Parcels;

@@ -30,16 +30,16 @@ pub struct Head {
 
 /// An archive that is being read.
 #[derive(Debug)]
-pub struct Opened<B = Box<dyn Body>> {
+pub struct OpenArchive<B = Box<dyn Body>> {
     pub head: Head,
     pub body: B,
 }
 
-impl<B: Body> Opened<B> {
+impl<B: Body> OpenArchive<B> {
     /// Erases the type of the body.
     #[must_use]
-    pub fn boxed(self) -> Opened {
-        Opened { head: self.head, body: Box::new(self.body) }
+    pub fn boxed(self) -> OpenArchive {
+        OpenArchive { head: self.head, body: Box::new(self.body) }
     }
 }
 
@@ -54,7 +54,7 @@ pub trait Body: Send + 'static {
 #[async_trait]
 pub trait Origin: Send + Sync + 'static {
     /// Opens the archive at `address`, from `resume` if given. Returns or fails within a minute.
-    async fn open(&self, address: &Address, resume: Option<&Resume>) -> Result<Opened, Fault>;
+    async fn open(&self, address: &Address, resume: Option<&Resume>) -> Result<OpenArchive, Fault>;
 }
 
 /// The error for an archive that changed during its download.
@@ -127,7 +127,7 @@ impl Head {
     /// # Errors
     /// The archive has been replaced.
     pub fn continues(&self, first: &Self, read: u64) -> Result<(), &'static str> {
-        let is_resized = self.length.zip(first.length).is_some_and(|(now, before)| now != before);
+        let is_resized = self.length.zip(first.length).is_some_and(|(current, before)| current != before);
         if is_resized || read < self.from { Err(REPLACED) } else { Ok(()) }
     }
 }
@@ -171,14 +171,14 @@ mod tests {
     fn replaced_archive_is_not_resumed() {
         let head = |from, length, tag: &str| Head { from, length, tag: Some(tag.to_owned()), encoding: None };
         assert_eq!(Resume { from: 5, tag: None }.range(), "bytes=5-");
-        for (now, continues) in [
+        for (current, continues) in [
             (head(5, Some(9), "a"), true),
             (head(0, Some(9), "b"), true),
             (head(5, None, "a"), true),
             (head(0, Some(8), "b"), false),
             (head(6, Some(9), "a"), false),
         ] {
-            assert_eq!(now.continues(&head(0, Some(9), "a"), 5).is_ok(), continues, "{now:?}");
+            assert_eq!(current.continues(&head(0, Some(9), "a"), 5).is_ok(), continues, "{current:?}");
         }
     }
 }

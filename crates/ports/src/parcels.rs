@@ -8,7 +8,7 @@ use model::{Release, ReleaseId, ServiceName};
 
 use crate::{
     Fault,
-    store::{NotARelease, Progress},
+    store::{Progress, ResolveSourceError},
 };
 
 /// A store path in the closure of a release that a client wants to upload.
@@ -50,9 +50,9 @@ pub enum Extent {
 /// The result of an import.
 #[derive(Debug)]
 pub struct Imported {
-    /// The uploaded release, or why it cannot be pushed. Staging works in either case, because an older agent may have
-    /// accepted the push.
-    pub release: Result<Release, NotARelease>,
+    /// The uploaded release, or the reason why this agent would reject a push of it. The release can be staged even
+    /// then, because an older agent may already have accepted the push.
+    pub release: Result<Release, ResolveSourceError>,
     /// Whether this parcel also contains everything that the service's other hosts lack.
     pub suits_other_hosts: bool,
 }
@@ -69,9 +69,10 @@ pub trait Parcels: Send + Sync + 'static {
         release: &ReleaseId,
         bases: &[ReleaseId],
         closure: &[ClosurePath],
-    ) -> Result<Option<Missing>, NotARelease>;
-    /// The permission bits for other users of each entry of this host's copy, in the order of their paths. They are not
-    /// part of the id. Empty if there is no copy, or the store's releases have fixed permissions.
+    ) -> Result<Option<Missing>, ResolveSourceError>;
+    /// For each file and folder in this host's copy of the release, in path order, the permission bits for other users.
+    /// The release id does not cover these bits. Empty if this host has no copy, or if the store's releases have fixed
+    /// permissions.
     async fn modes(&self, _release: &ReleaseId) -> Vec<u8> {
         Vec::new()
     }
@@ -82,7 +83,7 @@ pub trait Parcels: Send + Sync + 'static {
         release: &ReleaseId,
         bases: &[ReleaseId],
         parcel: Box<dyn Read + Send>,
-    ) -> Result<Imported, NotARelease>;
+    ) -> Result<Imported, ResolveSourceError>;
     /// Writes a parcel of a release that is staged, or was recently imported or fetched. `to` may block.
     async fn export(
         &self,

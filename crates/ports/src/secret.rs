@@ -29,7 +29,7 @@ pub struct Secret {
 impl Secret {
     /// The address of the whole secret, without a JSON key.
     #[must_use]
-    pub fn whole(&self) -> Self {
+    pub fn without_key(&self) -> Self {
         let provider = match self.provider {
             Provider::ParameterStore => Provider::ParameterStore,
             Provider::SecretsManager { .. } => Provider::SecretsManager { key: None },
@@ -70,11 +70,11 @@ impl FromStr for Secret {
         };
         // The characters that both providers allow in names and versions.
         let is_valid = |c: char| c.is_ascii_alphanumeric() || "/_+=.@-:".contains(c);
-        let (word, name) = address.split_once(':').ok_or(InvalidSecret)?;
+        let (scheme, name) = address.split_once(':').ok_or(InvalidSecret)?;
         if name.is_empty() || !name.chars().all(is_valid) {
             return Err(InvalidSecret);
         }
-        let (word, id, region) = if word == "arn" {
+        let (scheme, id, region) = if scheme == "arn" {
             // arn:PARTITION:SERVICE:REGION:ACCOUNT:RESOURCE
             let mut parts = name.splitn(5, ':').skip(1);
             let (Some(service), Some(region), Some(_), Some(_)) =
@@ -84,9 +84,9 @@ impl FromStr for Secret {
             };
             (service, address, Some(region).filter(|region| !region.is_empty()).map(str::to_owned))
         } else {
-            (word, name, None)
+            (scheme, name, None)
         };
-        let provider = match (word, key) {
+        let provider = match (scheme, key) {
             ("ssm", None) => Provider::ParameterStore,
             ("secretsmanager", key) => Provider::SecretsManager { key },
             _ => return Err(InvalidSecret),
@@ -97,12 +97,12 @@ impl FromStr for Secret {
 
 impl fmt::Display for Secret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (word, key) = match &self.provider {
+        let (scheme, key) = match &self.provider {
             Provider::ParameterStore => ("ssm:", None),
             Provider::SecretsManager { key } => ("secretsmanager:", key.as_deref()),
         };
-        let word = if self.id.starts_with("arn:") { "" } else { word };
-        write!(f, "{word}{}", self.id)?;
+        let scheme = if self.id.starts_with("arn:") { "" } else { scheme };
+        write!(f, "{scheme}{}", self.id)?;
         key.map_or(Ok(()), |key| write!(f, "#{key}"))
     }
 }
@@ -127,15 +127,15 @@ mod tests {
             ),
         ];
         for (text, provider, region) in table {
-            let read: Secret = text.parse().expect(text);
-            assert_eq!((&read.provider, read.region.as_deref()), (&provider, region), "{text}");
-            assert_eq!(read.to_string(), text);
+            let parsed: Secret = text.parse().expect(text);
+            assert_eq!((&parsed.provider, parsed.region.as_deref()), (&provider, region), "{text}");
+            assert_eq!(parsed.to_string(), text);
         }
     }
 
     #[test]
     fn invalid_secret_address_is_rejected() {
-        let wrong = [
+        let invalid = [
             "",
             "hunter2",
             "ssm:",
@@ -147,7 +147,7 @@ mod tests {
             "arn:aws:s3:::bucket/key",
             "arn:aws:ssm:eu-west-1",
         ];
-        for text in wrong {
+        for text in invalid {
             assert_eq!(text.parse::<Secret>(), Err(InvalidSecret), "{text}");
         }
     }

@@ -19,7 +19,7 @@ pub enum Target {
 }
 
 impl Target {
-    /// The target of releases that are pushed to this name.
+    /// The kind of releases that the service `name` receives.
     #[must_use]
     pub fn of(name: &ServiceName) -> Self {
         if name.is_system() { Self::System } else { Self::Service }
@@ -28,7 +28,7 @@ impl Target {
 
 /// Why the source of a push could not be resolved to a release. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
-pub enum NotARelease {
+pub enum ResolveSourceError {
     /// The source is not a release, so retrying does not help.
     #[error("{source_name}: {problem}")]
     Invalid {
@@ -75,27 +75,31 @@ impl fmt::Debug for Progress {
 /// Keeps releases on this host: fetched, verified and pinned.
 #[async_trait]
 pub trait ReleaseStore: Send + Sync + 'static {
-    /// Determines which release `source` is: its id, and whether it has a migration.
-    async fn resolve(&self, source: &str) -> Result<Release, NotARelease>;
+    /// Resolves `source` to a release: determines its id, and whether it has a migration.
+    async fn resolve(&self, source: &str) -> Result<Release, ResolveSourceError>;
     /// Starts fetching a source that [`Self::resolve`] must read completely, such as an archive, and waits at most the
     /// given time. Returns the progress, or `None` once there is nothing to wait for. The fetch continues if the caller
     /// gives up, and another call joins it.
-    async fn prepare(&self, _source: &str, _timeout: Duration) -> Result<Option<StageProgress>, NotARelease> {
+    async fn prepare(
+        &self,
+        _source: &str,
+        _timeout: Duration,
+    ) -> Result<Option<StageProgress>, ResolveSourceError> {
         Ok(None)
     }
     /// Fetches, verifies and pins the release. Idempotent, and safe to interrupt. Reports to `progress` as often as the store can.
     async fn stage(&self, release: &Release, progress: &Progress) -> Result<(), Fault>;
-    /// Verifies a staged release again, and returns its root. Changes that [`Self::begin`] can repair are not errors.
+    /// Verifies a staged release again, and returns its root. Changes that [`Self::prepare_start`] can repair are not errors.
     /// Called before every use: either right before it, or while the host drains.
     async fn verify(&self, release: &ReleaseId) -> Result<PathBuf, Fault>;
     /// The digest that people sign. It covers everything that [`Self::verify`] checks, and is the same on every host.
     /// Defaults to the id, for stores whose ids are such digests.
-    async fn content(&self, release: &ReleaseId) -> Result<String, Fault> {
+    async fn content_digest(&self, release: &ReleaseId) -> Result<String, Fault> {
         Ok(release.to_string())
     }
     /// Prepares a just-verified release to run, and reverts any repairable modifications of its files. The service must
     /// not be running this release on this host.
-    async fn begin(&self, _release: &ReleaseId) -> Result<(), Fault> {
+    async fn prepare_start(&self, _release: &ReleaseId) -> Result<(), Fault> {
         Ok(())
     }
     /// The staged releases. A release that [`Self::verify`] found modified is omitted until it is staged again, so that

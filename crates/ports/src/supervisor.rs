@@ -62,7 +62,7 @@ pub trait Supervisor: Send + Sync + 'static {
     async fn start(&self, launch: &Launch) -> Result<Observation, SupervisorError>;
     /// Sets whether the keeper restarts the service, after a delay, when it exits unexpectedly or has already done so.
     /// Has no effect if the service was never started, or was stopped.
-    async fn keep_running(&self, fence: Fence, keep: bool) -> Result<Observation, SupervisorError>;
+    async fn keep_running(&self, fence: Fence, auto_restart: bool) -> Result<Observation, SupervisorError>;
     /// Sends the launch's [stop signal](StopSignal), waits up to `grace`, then sends SIGKILL to all its processes.
     /// [`KillMode`] selects which processes get the stop signal. Returns when the service is gone, or at once if it has
     /// no process.

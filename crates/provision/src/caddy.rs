@@ -1,6 +1,7 @@
 //! The state of Caddy on a host, and the sites that `setup --domain` keeps there.
 //!
-//! A site's settings are in the first line of its file. So every copy of the fleet's folder sees the same sites.
+//! A site's settings are stored on the host, in the first line of the site's file, rather than in the fleet's folder on
+//! an admin's machine. Every admin therefore sees the same sites.
 
 pub mod access_log;
 mod features;
@@ -14,7 +15,7 @@ use serde::{Deserialize, Serialize};
 pub use self::features::Features;
 use crate::{
     Report,
-    facts::{decode, version_number},
+    facts::{decode_hex, version_number},
     options::Domain,
 };
 
@@ -23,7 +24,8 @@ pub const SITES_DIR: &str = "/etc/caddy/deployinator";
 const IMPORT_LINE: &str = "import /etc/caddy/deployinator/*.caddy";
 const SITE_PREFIX: &str = "# deployinator-site ";
 
-/// The configuration of a Caddy that `setup` installs. While it is unchanged, removing the last site uninstalls Caddy.
+/// The Caddyfile that `setup` writes when it installs Caddy. If the user has not edited it, removing the last site
+/// also uninstalls Caddy.
 pub const OWN_CADDYFILE: &str = r#"# Written by "deployinator setup --install". You can add your own sites and options.
 {
 	# By default, every local account could change the configuration through localhost:2019.
@@ -37,9 +39,9 @@ pub const OWN_CADDYFILE: &str = r#"# Written by "deployinator setup --install". 
 import /etc/caddy/deployinator/*.caddy
 "#;
 
-/// SELinux allows Caddy a socket below `/run`, but not in its home, where 0.4.0 has put it.
+/// Caddy's admin socket. SELinux allows it below `/run`, but not in Caddy's home, where Deployinator 0.4.0 put it.
 const SOCKET: &str = "/run/caddy/admin.sock";
-const SOCKET_OF_0_4: &str = "/var/lib/caddy/admin.sock";
+const LEGACY_SOCKET: &str = "/var/lib/caddy/admin.sock";
 
 pub(crate) const DROP_IN: &str = "/etc/systemd/system/caddy.service.d/deployinator.conf";
 pub(crate) const OWN_DROP_IN: &str = "[Unit]
@@ -57,16 +59,16 @@ pub struct Caddy {
     /// The output of `caddy version`, if it is installed.
     pub version: Option<String>,
     pub is_running: bool,
-    /// Its unit's `ExecStart`. Empty without a unit.
+    /// The `ExecStart` of Caddy's systemd unit. Empty if there is no unit.
     pub command: String,
-    /// Its unit's `Restart`.
+    /// The `Restart` setting of that unit.
     pub restart: String,
-    /// The remote ports of its open connections.
+    /// The remote ports of Caddy's open connections.
     pub peer_ports: Vec<u16>,
     pub caddyfile: Option<String>,
     /// The files in [`SITES_DIR`], by name.
     pub files: BTreeMap<String, String>,
-    /// An interrupted run has changed these files, and has not reloaded Caddy.
+    /// An interrupted `setup` has changed these files, but has not reloaded Caddy.
     pub is_reload_due: bool,
     /// The programs that listen on port 80 or 443.
     pub web_servers: Vec<String>,
@@ -80,11 +82,13 @@ pub struct Site {
     pub domains: Vec<Domain>,
     pub acme_directory: Option<String>,
     pub has_acme_root: bool,
-    /// All ports that Caddy sends requests to. After a change, processes use the former ones until their next start.
+    /// All ports that Caddy sends requests to. After a change of ports this includes the previous ones, because running
+    /// processes keep using those until their next start.
     pub ports: Vec<u16>,
     #[serde(default, skip_serializing_if = "Features::is_empty")]
     pub features: Features,
-    /// Its front hosts forward ACME challenges to each other. Those of 0.4 do not.
+    /// The hosts that run Caddy for this site forward ACME challenges to each other. False for a site that
+    /// Deployinator 0.4 created.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub forwards_challenges: bool,
 }
@@ -106,7 +110,8 @@ impl Site {
         format!("{}.caddy", self.service)
     }
 
-    /// The site's own file is last, because an interrupted removal finds the others through it.
+    /// The names of the site's files, in the order of their removal. The `.caddy` file is last, because a removal that
+    /// resumes after an interruption needs it to find the others.
     fn files(&self) -> [String; 4] {
         [self.page_file(), self.root_file(), self.directives_file(), self.site_file()]
     }
@@ -125,7 +130,7 @@ impl Caddy {
         let text = |key| report.get(key).unwrap_or_default();
         let file = |entry: &str| {
             let (hex, name) = entry.split_once(' ')?;
-            Some((name.to_owned(), decode(hex).unwrap_or_default()))
+            Some((name.to_owned(), decode_hex(hex).unwrap_or_default()))
         };
         Self {
             version: report.get("caddy").map(str::to_owned),
@@ -136,7 +141,7 @@ impl Caddy {
                 .split_whitespace()
                 .filter_map(|it| it.parse().ok())
                 .collect(),
-            caddyfile: report.get("caddyfile").map(|hex| decode(hex).unwrap_or_default()),
+            caddyfile: report.get("caddyfile").map(|hex| decode_hex(hex).unwrap_or_default()),
             files: report.all("caddy-file").filter_map(file).collect(),
             is_reload_due: report.all("pending").any(|action| action == "caddy"),
             web_servers: text("web-servers").split_whitespace().map(str::to_owned).collect(),
@@ -154,7 +159,8 @@ impl Caddy {
         self.sites().find(|site| site.service == *service)
     }
 
-    /// Whether its health checks can name their target, and have thresholds. A missing Caddy may be installed in an older version.
+    /// Whether Caddy is 2.9 or later, in which health checks can name their target and have thresholds. False if Caddy
+    /// is not installed yet, because the version that gets installed may be older.
     pub fn is_recent(&self) -> bool {
         Some([2, 9, 0]) <= self.version.as_deref().and_then(version_number)
     }
@@ -175,18 +181,19 @@ impl Caddy {
         self.files.clone().into_iter().filter(|(name, _)| !ours.contains(name)).collect()
     }
 
-    /// Whether `setup` has installed it, and it serves nothing else.
+    /// Whether `setup` has installed Caddy, and Caddy serves only the sites that `setup` manages.
     pub fn is_ours(&self) -> bool {
-        let is_own = |text: &String| text.replace(SOCKET_OF_0_4, SOCKET) == OWN_CADDYFILE;
+        let is_own = |text: &String| text.replace(LEGACY_SOCKET, SOCKET) == OWN_CADDYFILE;
         self.caddyfile.as_ref().is_some_and(is_own) && self.other_files().is_empty()
     }
 
-    /// Whether it is uninstalled when the selected services lose their sites.
+    /// Whether removing the sites of the services that `loses_site` selects would also uninstall Caddy.
     pub fn is_uninstalled_with(&self, loses_site: impl Fn(&ServiceName) -> bool) -> bool {
         self.is_ours() && self.sites().all(|site| loses_site(&site.service))
     }
 
-    /// Whether an earlier `setup` has installed it without a restart after a crash. It may have other sites by now.
+    /// Whether an earlier `setup` installed Caddy without the systemd drop-in that restarts it after a crash. Only the
+    /// Caddyfile's first line is compared, because the user may have added sites since.
     pub(crate) fn needs_drop_in(&self) -> bool {
         let is_own = |text: &String| text.lines().next() == OWN_CADDYFILE.lines().next();
         self.version.is_some() && self.restart == "no" && self.caddyfile.as_ref().is_some_and(is_own)

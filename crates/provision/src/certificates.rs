@@ -14,7 +14,7 @@ use tls::{Authority, Kind, PublicKey};
 
 use crate::{
     Request, Session,
-    facts::{Host, decode},
+    facts::{Host, decode_hex},
     local::{LocalState, failed},
 };
 
@@ -27,7 +27,7 @@ pub struct Invitation {
     pub certificate: String,
 }
 
-/// A key that waits on its host for its certificate.
+/// A key that was generated on a host, and its certificate, which is not installed yet.
 pub struct NewKey {
     pub public: PublicKey,
     certificate: String,
@@ -46,7 +46,8 @@ impl NewKey {
         let authority =
             session.local.authority()?.with_addresses(address.to_string().parse().into_iter().collect());
         let report = session.run(&host.ssh, "create its key", &[Request::NewKey { folder }])?;
-        let public = report.get("request").and_then(decode).and_then(|pem| PublicKey::of_certificate(&pem));
+        let public =
+            report.get("request").and_then(decode_hex).and_then(|pem| PublicKey::of_certificate(&pem));
         let public = public.ok_or_else(|| {
             Failure::new(Exit::Failed, format!("{}: it sent no public key", host.ssh), None)
         })?;
@@ -63,7 +64,8 @@ impl NewKey {
         ]
     }
 
-    /// Keeps the certificate on this machine, where `ca host` finds its public key. A key that 0.3.0 left there is deleted.
+    /// Stores the certificate on this machine, so that `ca host` can find the host's public key. Also deletes the host's
+    /// private key if Deployinator 0.3.0 left a copy here.
     pub fn record(&self, local: &LocalState, host: &HostId) -> Result<(), Failure> {
         local.forget(Kind::Host, host)?;
         let folder = local.certificates(Kind::Host).join(host.as_str());
@@ -90,20 +92,22 @@ pub fn people(local: &LocalState) -> Vec<(HostId, PublicKey)> {
     people
 }
 
-/// Issues and stores a person's certificate. Returns the path of the invitation, unless the key is in the fleet's folder.
+/// Issues and stores a person's certificate, and returns the path of the invitation to send to that person. Returns
+/// `None` if no invitation is needed, because the person's private key is on this machine.
 pub fn invite(
     local: &LocalState,
     name: &HostId,
     key: &PublicKey,
     days: u32,
 ) -> Result<Option<PathBuf>, Failure> {
-    let (authority, folder) = (local.authority()?, local.certificates(Kind::Person).join(name.as_str()));
+    let authority = local.authority()?;
+    let folder = local.certificates(Kind::Person).join(name.as_str());
     let certificate = certify(local, &authority, (Kind::Person, name), key, days)?;
     authority.store(&certificate, &folder).map_err(failed("write", &folder))?;
     if folder.join("tls.key").exists() {
         return Ok(None);
     }
-    // An admin who has joined by invitation needs none for the same key.
+    // An admin who once joined by invitation is renewing their own certificate, so install it directly.
     if let Some(own) = local.saved_fleet()?.tls.map(PathBuf::from).filter(|own| stored_key(own) == Some(*key))
         && local.own_name().as_deref() == Some(name.as_str())
     {

@@ -27,14 +27,16 @@ pub async fn members(client: &Client) -> Result<Vec<(HostId, SocketAddr)>, Strin
     members.ok_or_else(|| "it lists no host".to_owned())
 }
 
-/// Repeats `check` until it succeeds. After `timeout`, fails with `goal` and the last reason.
+/// Repeats `check` until it succeeds. After `timeout`, fails with `problem` and the last error of `check`, and with
+/// `next` as the advice for the user.
 pub async fn poll<T>(
     session: &Session,
-    (goal, next): (&str, &str),
+    (problem, next): (&str, &str),
     timeout: Duration,
     check: impl AsyncFn(&Client) -> Result<T, String>,
 ) -> Result<T, Failure> {
-    let (started, mut reported) = (Instant::now(), Instant::now());
+    let started = Instant::now();
+    let mut reported = Instant::now();
     let attempts = async {
         loop {
             let reason = match check(&session.client).await {
@@ -42,10 +44,10 @@ pub async fn poll<T>(
                 Err(reason) => reason,
             };
             if timeout <= started.elapsed() {
-                let text = format!("{goal} after {}: {reason}", humantime::format_duration(timeout));
+                let text = format!("{problem} after {}: {reason}", humantime::format_duration(timeout));
                 return Err(Failure::new(Exit::GaveUp, text, Some(next)));
             }
-            if PROGRESS_INTERVAL <= reported.elapsed() {
+            if reported.elapsed() >= PROGRESS_INTERVAL {
                 session.progress(&format!("still waiting: {reason}"));
                 reported = Instant::now();
             }

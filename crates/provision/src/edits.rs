@@ -1,4 +1,5 @@
-//! Changes the files of hosts: checks a draft on every host, applies it to one at a time, and restores a host that fails.
+//! Changes the hosts' configuration files: checks a draft on every host, applies it to one host at a time, and restores
+//! the old files on a host where that fails.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -17,7 +18,7 @@ use crate::{
 
 /// How long the changed hosts may take to report to the leader.
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
-/// With another value for one of these, the host would leave its fleet.
+/// The configuration keys that may not be edited, because a different value would cut the host off from its fleet.
 const FIXED_KEYS: [&str; 6] =
     ["agent.host", "agent.listen", "agent.advertise", "agent.state_dir", "cluster.name", "transport.tls"];
 
@@ -26,12 +27,13 @@ pub struct Edit {
     pub host: Host,
     pub after: ConfigFiles,
     pub settings: Settings,
-    /// A reload is not enough for a running agent.
+    /// A running agent must be restarted to apply the edit, because a reload is not enough.
     pub(crate) needs_restart: bool,
 }
 
 impl Edit {
-    /// `own_name` is the user's name in the fleet, which must stay an admin.
+    /// Validates the new files `after`. `own_name` is the current user's name in the fleet; an edit that would take away
+    /// that user's admin role is rejected.
     pub fn new(host: Host, after: ConfigFiles, own_name: Option<&str>) -> Result<Self, Failure> {
         let before = &host.facts.files;
         let settings = after.settings().map_err(|problems| {
@@ -45,7 +47,7 @@ impl Edit {
             let cause = format!("{key} cannot be changed, because the host would leave its fleet");
             return Err(host.refusal(&cause, "leave that key as it is"));
         }
-        // The agent would only log this.
+        // Reject a metrics port that is in use, because the agent would only log the failure to bind it.
         let port = |settings: &Settings| settings.metrics.map(|metrics| metrics.listen.port());
         if let Some(taken) = port(&settings).filter(|port| host.facts.ports_in_use.contains(port))
             && before.settings().is_ok_and(|before| port(&before) != Some(taken))
@@ -74,10 +76,11 @@ impl Edit {
     /// The keys that change, with their old and new values.
     fn difference(&self) -> Vec<String> {
         let before = &self.host.facts.files;
-        let (old, new) = (before.keys(), self.after.keys());
+        let old = before.keys();
+        let new = self.after.keys();
         let mut lines = Vec::new();
         for key in before.changed_keys(&self.after) {
-            // The output may end up in the log of a CI job.
+            // Hide values that may be secrets, because the output may end up in the log of a CI job.
             let is_secret = key.contains(".environment.") || key.contains(".headers.");
             for (sign, value) in [('-', old.get(&key)), ('+', new.get(&key))] {
                 lines.extend(
@@ -169,7 +172,8 @@ pub fn check(session: &Session, edits: &[Edit]) -> Result<(), Failure> {
                     .or_next("correct the file; if the agent is too old for it: `deployinator hosts upgrade`")
             })?;
             let old: BTreeSet<&str> = report.all("old-warning").collect();
-            // The draft makes a service that is about to be removed look forgotten.
+            // If the draft removes a service, the agent warns that the service is no longer in its configuration. That
+            // is intended here, so the warning is omitted.
             let is_new = |it: &&str| !old.contains(it) && orphan_notice::service(it).is_none();
             for warning in report.all("warning").filter(is_new) {
                 session.warn(&format!("{}: {warning}", host.name()));
@@ -192,7 +196,7 @@ pub async fn apply(session: &Session, edits: &[Edit]) -> Result<(), Failure> {
         session.progress(&format!("{}: {action}", host.name()));
         let Err(failure) = edit.write(session) else { continue };
         let mut lines = vec![failure.text.clone()];
-        if 0 < index {
+        if index > 0 {
             lines.push(format!(
                 "these keep the new one: {}",
                 join(changes[..index].iter().map(|it| it.host.name()))

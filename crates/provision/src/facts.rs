@@ -28,12 +28,14 @@ impl Host {
         self.facts.files.host().unwrap_or_else(|| self.ssh.name.clone())
     }
 
-    /// The host file is written last, so a host stays new until its installation is complete.
+    /// Whether the host still needs to be set up. `setup` writes [`HOST_FILE`] last, so an interrupted installation
+    /// counts as new.
     pub fn is_new(&self) -> bool {
         !self.facts.files.0.contains_key(HOST_FILE) && self.facts.files.host().is_none()
     }
 
-    /// Whether it certainly has no state of an agent. An inspection looks only at the default state directory.
+    /// Whether the host is known to have no agent state. The inspection checks only the default state directory, so this
+    /// is false if another directory is configured.
     pub(crate) fn has_lost_state(&self) -> bool {
         !self.facts.has_state && self.facts.files.value(&["agent", "state_dir"]).is_none()
     }
@@ -42,14 +44,15 @@ impl Host {
         self.facts.version.is_none()
     }
 
-    /// Whether it has an agent's configuration or state, but does not trust the CA with this certificate.
+    /// Whether the host belongs to another fleet: it has an agent's configuration or state, but does not trust the CA
+    /// certificate `ca`.
     pub fn is_foreign(&self, ca: Option<&str>) -> bool {
         let facts = &self.facts;
         let is_ours = facts.ca.as_ref().zip(ca).is_some_and(|(trusted, ours)| trusted.contains(ours));
         !is_ours && (facts.ca.is_some() || facts.has_state || facts.is_running || !self.is_new())
     }
 
-    /// The path of its agent's socket.
+    /// The path of the agent's socket on this host.
     pub fn socket(&self) -> String {
         format!("{}/agent.sock", self.facts.files.state_dir())
     }
@@ -72,7 +75,8 @@ pub struct Facts {
     pub ssh_port: Option<u16>,
     /// The other end of the SSH connection, as the host sees it.
     pub ssh_client: Option<IpAddr>,
-    /// Each with its interface, whose primary address comes first. Empty if the host has no `ip` program.
+    /// The host's IP addresses, each with the name of its interface. An interface's primary address comes first. Empty
+    /// if the host has no `ip` program.
     pub addresses: Vec<(IpAddr, String)>,
     pub(crate) firewall: Option<Firewall>,
     pub ports_in_use: Vec<u16>,
@@ -92,7 +96,7 @@ pub struct Facts {
     pub version: Option<String>,
     /// The path of `deployinatord`, unless that is a link.
     pub program: Option<String>,
-    /// An interrupted run has changed its files, and has not reloaded or restarted the agent.
+    /// An interrupted command has changed the host's files, but has not reloaded or restarted the agent.
     pub is_refresh_due: bool,
     pub units: Vec<String>,
     pub ca: Option<String>,
@@ -114,10 +118,10 @@ impl Facts {
         };
         let file = |entry: &str| {
             let (hex, name) = entry.split_once(' ').unwrap_or_default();
-            // The name is used as a path on other hosts.
+            // Validate the file name, because it is used as a path on other hosts.
             let is_valid = name.ends_with(".toml") && !name.contains('/');
             let text =
-                decode(hex).filter(|_| is_valid).ok_or_else(|| format!("{name} is not a text file"))?;
+                decode_hex(hex).filter(|_| is_valid).ok_or_else(|| format!("{name} is not a text file"))?;
             Ok((name.to_owned(), text))
         };
         let address = |entry: &str| {
@@ -149,7 +153,7 @@ impl Facts {
             is_refresh_due: report.all("pending").any(|action| action != "caddy"),
             caddy: Caddy::parse(report),
             units: report.all("unit").map(str::to_owned).collect(),
-            ca: report.get("ca").map(|hex| decode(hex).unwrap_or_default()),
+            ca: report.get("ca").map(|hex| decode_hex(hex).unwrap_or_default()),
             files: ConfigFiles(report.all("file").map(file).collect::<Result<_, String>>()?),
         })
     }
@@ -173,7 +177,8 @@ impl Facts {
             return Some(ssh);
         }
         let own = self.addresses.iter().filter(|(_, name)| Some(name.as_str()) == self.interface_of(ssh));
-        // Some providers give hosts that have only IPv6 a shared address, which other hosts cannot reach.
+        // Some providers give an IPv6-only host a shared (carrier-grade NAT) IPv4 address, which other hosts cannot
+        // reach.
         let is_usable = |ip: &IpAddr| match ip {
             IpAddr::V4(v4) => !(v4.is_link_local() || (is_shared(*ip) && is_public(ssh))),
             IpAddr::V6(_) => false,
@@ -181,7 +186,7 @@ impl Facts {
         own.map(|(ip, _)| *ip).find(is_usable)
     }
 
-    /// A public address, IPv4 if it has one.
+    /// One of the host's public addresses, preferably IPv4.
     pub(crate) fn public_address(&self) -> Option<IpAddr> {
         self.ips().chain(self.ssh_address).filter(|ip| is_public(*ip)).min_by_key(IpAddr::is_ipv6)
     }
@@ -195,7 +200,7 @@ pub fn version_number(output: &str) -> Option<[u32; 3]> {
     })
 }
 
-pub(crate) fn decode(hex: &str) -> Option<String> {
+pub(crate) fn decode_hex(hex: &str) -> Option<String> {
     let bytes = (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok());
     model::text::decode(&bytes.collect::<Option<Vec<u8>>>()?).ok()
 }

@@ -8,19 +8,19 @@ pub const REBUILD_HINT: &str = "if all hosts are permanently gone, repeat your f
      `--rebuild`, and with `--from FILE` if you have a cluster backup";
 
 /// The advice for a host that SSH cannot reach.
-pub fn if_gone(name: &HostId) -> String {
+pub fn lost_host_hint(name: &HostId) -> String {
     format!(
         "if `deployinator hosts list` shows it as unreachable, and it is gone: `deployinator hosts remove {name} --reason WHY`"
     )
 }
 
-/// A failure before the first change to a host.
+/// Adds a note that no host was changed. For failures that occur before the first change.
 pub fn unchanged(failure: impl Into<Failure>) -> Failure {
     let failure = failure.into();
     Failure { text: format!("{}\n  no host was changed", failure.text), ..failure }
 }
 
-/// A failure after the first change to a host.
+/// Adds the advice to run the command again. For failures that occur after a host was changed.
 pub fn incomplete(failure: impl Into<Failure>) -> Failure {
     let failure = failure.into();
     let resume = "; then run the same command again to resume";
@@ -31,7 +31,10 @@ pub fn incomplete(failure: impl Into<Failure>) -> Failure {
 
 /// Like `collect`, but reports every failure, so that the user can fix all hosts at once.
 pub fn collect_all<T>(results: impl Iterator<Item = Result<T, Failure>>) -> Result<Vec<T>, Failure> {
-    let (mut values, mut causes, mut remedies, mut exit) = (Vec::new(), Vec::new(), Vec::new(), None);
+    let mut values = Vec::new();
+    let mut causes = Vec::new();
+    let mut remedies = Vec::new();
+    let mut exit = None;
     for result in results {
         match result {
             Ok(value) => values.push(value),

@@ -20,7 +20,8 @@ pub const DEFAULT_STATE_DIR: &str = "/var/lib/deployinator";
 const EDIT_ADVICE: &str = "# After an edit, run: deployinatord check && systemctl reload deployinatord";
 
 pub const UNIT_DIR: &str = "/etc/systemd/system";
-/// Adds the drain at shutdown to an existing unit that lacks it. The unit is not replaced, because it may have been edited.
+/// A systemd drop-in that makes an existing agent unit drain the services at shutdown. The unit itself is not replaced,
+/// because the user may have edited it.
 pub const SHUTDOWN_DROP_IN: (&str, &str) =
     ("deployinatord.service.d/10-shutdown.conf", include_str!("shutdown.conf"));
 pub const UNITS: [(&str, &str); 3] = [
@@ -77,7 +78,7 @@ impl ConfigFiles {
         shared
     }
 
-    /// One of the files alone. Empty if there is none of that name.
+    /// A set with only the file `name`. Empty if there is no such file.
     pub fn only(&self, name: &str) -> Self {
         Self(
             self.0.get_key_value(name).map(|(name, text)| (name.clone(), text.clone())).into_iter().collect(),
@@ -91,7 +92,8 @@ impl ConfigFiles {
 
     /// The absolute paths among the values, which may name files that the host needs.
     pub(crate) fn paths(&self) -> BTreeSet<String> {
-        // The values of variables belong to the application.
+        // Skip environment variables, which only the application interprets, and `.path` keys, such as a probe's URL
+        // path.
         let keys = self
             .keys()
             .into_iter()
@@ -108,7 +110,8 @@ impl ConfigFiles {
 
     /// The keys that `after` adds, removes or changes.
     pub fn changed_keys(&self, after: &Self) -> BTreeSet<String> {
-        let (old, new) = (self.keys(), after.keys());
+        let old = self.keys();
+        let new = after.keys();
         old.keys().chain(new.keys()).filter(|key| old.get(*key) != new.get(*key)).cloned().collect()
     }
 
@@ -117,7 +120,7 @@ impl ConfigFiles {
         let uses_aws = |files: &Self| {
             files.settings().is_ok_and(|settings| config::keys_needing_aws(&settings).next().is_some())
         };
-        // An agent sets up the second side of a service only when it starts.
+        // `beside` needs a restart too, because an agent sets up a service's second port only at startup.
         self.changed_keys(after).iter().any(|key| !config::is_reloadable(key) || key.ends_with(".beside"))
             || (uses_aws(after) && !uses_aws(self))
     }
@@ -134,7 +137,8 @@ impl ConfigFiles {
             .collect()
     }
 
-    /// These files without the tables of other services. A file that loses a part also loses its comments.
+    /// These files with only the `[service.*]` tables of `services`. A file from which a table is removed is serialised
+    /// again, and so loses its comments.
     pub fn with_only(self, services: &[ServiceName]) -> Self {
         let is_kept = |name: &str| services.iter().any(|service| service.as_str() == name);
         let filter = |(name, text): (String, String)| {
@@ -224,7 +228,7 @@ pub fn options(name: &ServiceName, user: Option<&str>, port: Option<u16>, probe:
     service_table(name, table.into()).to_string()
 }
 
-/// With `wildcard`, the agent also listens on the host's other addresses.
+/// The content of [`HOST_FILE`]. With `wildcard`, the agent also listens on the host's other addresses.
 pub fn host(name: &HostId, address: SocketAddr, wildcard: Option<IpAddr>) -> String {
     let addresses = match wildcard {
         Some(ip) => {
@@ -345,7 +349,7 @@ pub fn is_unedited(text: &str) -> bool {
     text.split_once('\n').is_some_and(|(first, body)| first == checksum_line(body))
 }
 
-/// FNV-1a: unlike the standard library's hash, it is the same in every build.
+/// The checksum comment for `body`. Uses FNV-1a, which is the same in every build, unlike the standard library's hash.
 fn checksum_line(body: &str) -> String {
     let step = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
     format!("# checksum: {:016x}", body.bytes().fold(0xcbf2_9ce4_8422_2325, step))

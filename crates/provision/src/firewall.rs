@@ -1,6 +1,6 @@
 //! The rules of a host's ufw or firewalld, as far as they concern incoming TCP.
 //!
-//! Other programs can add rules that these two do not list. So only a test shows that a port is closed.
+//! Other programs can add rules that these two do not list. So only a test connection shows that a port is closed.
 
 mod firewalld;
 mod ufw;
@@ -14,7 +14,7 @@ use std::{
 
 use ipnet::IpNet;
 
-use crate::{Report, facts::decode};
+use crate::{Report, facts::decode_hex};
 
 /// The most ports that ufw takes in one rule.
 const MAX_PORTS: usize = 15;
@@ -44,10 +44,10 @@ struct Rule {
     to: Option<IpNet>,
     interface: Option<String>,
     /// It applies only to the interfaces of the default zone.
-    is_of_default_zone: bool,
+    default_zone_only: bool,
 }
 
-/// The way of a connection into a host.
+/// The source, destination and interface of an incoming connection.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Path<'a> {
     /// `None` is any visitor.
@@ -68,7 +68,7 @@ pub(crate) struct Opening {
 
 impl Firewall {
     pub(crate) fn parse(report: &Report) -> Option<Self> {
-        let text = |key| report.get(key).and_then(decode);
+        let text = |key| report.get(key).and_then(decode_hex);
         text("ufw").map(|it| Self::ufw(&it)).or_else(|| text("firewalld").map(|it| Self::firewalld(&it)))
     }
 
@@ -86,14 +86,14 @@ impl Firewall {
         self.first_match(port, path).is_some_and(|rule| !rule.denies)
     }
 
-    /// Whether a rule denies the connection. A new rule would come after it, or replace it.
+    /// Whether an explicit rule denies the connection. Adding an allow rule is no remedy then: it would come after the
+    /// user's deny rule and have no effect, or it would replace that rule.
     pub(crate) fn forbids(&self, port: u16, path: Path<'_>) -> bool {
         self.first_match(port, path).is_some_and(|rule| rule.denies)
     }
 
     fn first_match(&self, port: u16, path: Path<'_>) -> Option<&Rule> {
-        let mut rules =
-            self.rules.iter().filter(|rule| !rule.is_of_default_zone || self.zone(path).is_none());
+        let mut rules = self.rules.iter().filter(|rule| !rule.default_zone_only || self.zone(path).is_none());
         rules.find(|rule| rule.matches(port, path))
     }
 
@@ -138,7 +138,7 @@ impl Opening {
         ports.chunks(MAX_PORTS).map(rule).collect()
     }
 
-    /// The commands that allow it.
+    /// The shell commands that open these ports.
     pub(crate) fn commands(&self, kind: Kind) -> Vec<String> {
         if kind == Kind::Ufw {
             return self.ufw_rules().iter().map(|rule| format!("ufw allow {rule}")).collect();

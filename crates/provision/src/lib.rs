@@ -26,7 +26,7 @@ pub mod setup;
 mod ssh;
 
 pub use self::{
-    failures::{REBUILD_HINT, collect_all, if_gone, incomplete, unchanged},
+    failures::{REBUILD_HINT, collect_all, incomplete, lost_host_hint, unchanged},
     network::resolve,
     request::Request,
     session::{Frontend, Meter, Session},

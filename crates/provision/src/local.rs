@@ -21,11 +21,11 @@ use crate::{
 };
 
 const DEFAULT_FLEET: &str = "prod";
-const OTHER_NAME: &str = "to create a new fleet, give it another name: `--fleet NAME`";
+const OTHER_NAME_HINT: &str = "to create a new fleet, give it another name: `--fleet NAME`";
 pub const RECORD_FILE: &str = "setup.json";
 pub const CERTIFICATE_DAYS: u32 = 365;
 
-/// The result of earlier runs.
+/// The contents of `setup.json`: the state that earlier runs of `setup` have recorded.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Record {
     pub admin: HostId,
@@ -52,9 +52,10 @@ pub struct Record {
 /// An unfinished `setup --rebuild`.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Rebuild {
-    /// The cluster that the backup replaces. Once another one answers, the backup is restored.
+    /// The id of the new, empty cluster that the backup replaces. A different id shows that the restore has happened.
     pub empty_cluster: Option<String>,
-    /// The backup is restored, and its hosts are removed. The new host may have the name of one of them.
+    /// The backup is restored, and its hosts are removed. A resumed run must not remove them again, because the new
+    /// host may have the same name as an old one.
     pub is_restored: bool,
     /// The new host.
     pub host: Option<Destination>,
@@ -97,7 +98,7 @@ impl LocalState {
         let name = fleet_name(&fleets, name)?;
         let file = fleets.setup_folder(&name).join(RECORD_FILE);
         if !file.exists() && fleets.names()?.contains(&name) {
-            return Err(missing(&name, &file, OTHER_NAME));
+            return Err(missing(&name, &file, OTHER_NAME_HINT));
         }
         Self::open_any(fleets, Some(&name), read_only)
     }
@@ -106,7 +107,7 @@ impl LocalState {
     pub fn open_any(fleets: Fleets, name: Option<&str>, read_only: bool) -> Result<Self, Failure> {
         let name = fleet_name(&fleets, name)?;
         let fleet = name.parse().map_err(|_| {
-            Failure::new(Exit::Usage, format!("invalid fleet name {name:?}"), Some(OTHER_NAME))
+            Failure::new(Exit::Usage, format!("invalid fleet name {name:?}"), Some(OTHER_NAME_HINT))
         })?;
         let folder = fleets.setup_folder(&name);
         let file = folder.join(RECORD_FILE);
@@ -201,10 +202,11 @@ impl LocalState {
 
     /// The name in the certificate that this machine uses.
     pub fn own_name(&self) -> Option<String> {
-        Some(tls::Credentials::open(Path::new(&self.saved_fleet().ok()?.tls?)).ok()?.name().own)
+        Some(tls::Credentials::open(Path::new(&self.saved_fleet().ok()?.tls?)).ok()?.name().id)
     }
 
-    /// The user's name for a new admin role. After a takeover, it differs from that of the first admin.
+    /// The name under which the user gets a new admin role. It differs from `record.admin` if the user has taken the
+    /// fleet over from another admin.
     pub(crate) fn own_admin(&self) -> HostId {
         self.own_name().and_then(|name| name.parse().ok()).unwrap_or_else(|| self.record.admin.clone())
     }
@@ -223,7 +225,7 @@ impl LocalState {
         atomicfile::remove_tree(&folder).map_err(failed("remove", &folder))
     }
 
-    /// The CA's own certificate. While a CA is being replaced, the old one follows it in the file.
+    /// The current CA's certificate: the first in `ca.crt`. While a CA is being replaced, the old one comes second.
     pub fn ca_certificate(&self) -> Result<Option<String>, Failure> {
         let file = self.ca_folder().join("ca.crt");
         if self.record.hosts.is_empty() && !self.ca_folder().exists() {
@@ -275,7 +277,8 @@ impl LocalState {
             .map_err(failed("create", &ca))
     }
 
-    /// Refuses a saved fleet of this name that does not trust this CA, unless an interrupted `ca replace` has saved it.
+    /// Fails if the saved fleet of this name does not trust `ca`. An entry that an interrupted `ca replace` has saved is
+    /// accepted: its credentials are inside this folder.
     pub(crate) fn check_saved_fleet(&self, ca: &str) -> Result<(), Failure> {
         if self.saved_fleet()?.tls.is_some_and(|tls| Path::new(&tls).starts_with(&self.folder)) {
             return Ok(());
@@ -289,14 +292,14 @@ impl LocalState {
             return Ok(());
         }
         if self.ca_folder().exists() {
-            self.set_aside(&self.ca_folder())?;
+            self.archive(&self.ca_folder())?;
         }
         self.create_ca(fleet)?;
         self.record.pending_ca = Some(self.authority()?.certificate().to_owned());
         self.save()
     }
 
-    /// Gives the admin a new key. The people of the old CA are set aside, so that `ca renew` cannot sign a stolen key.
+    /// Gives the admin a new key. Archives the old CA's user certificates, so that `ca renew` cannot sign a stolen key.
     pub(crate) fn replace_people(&mut self, admin: &HostId) -> Result<(), Failure> {
         let authority = self.authority()?;
         self.record.admin = admin.clone();
@@ -304,7 +307,7 @@ impl LocalState {
         for person in fs::read_dir(self.certificates(Kind::Person)).into_iter().flatten().flatten() {
             if !fs::read_to_string(person.path().join("ca.crt")).is_ok_and(|ca| ca == authority.certificate())
             {
-                self.set_aside(&person.path())?;
+                self.archive(&person.path())?;
             }
         }
         let folder = self.admin_folder();
@@ -313,8 +316,8 @@ impl LocalState {
         self.fleets.add(self.fleet.as_str(), &saved)
     }
 
-    /// Moves a folder into `replaced`, because its key may have other uses.
-    fn set_aside(&self, path: &Path) -> Result<(), Failure> {
+    /// Moves a folder into `replaced/` instead of deleting it, because the key in it may have other uses.
+    fn archive(&self, path: &Path) -> Result<(), Failure> {
         let replaced = self.folder.join("replaced");
         fs::create_dir_all(&replaced)
             .and_then(|()| tempfile::Builder::new().prefix("").tempdir_in(&replaced))
@@ -391,14 +394,14 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let mut local = LocalState::open(Fleets::at(home.path()), None, false).unwrap();
         local.save_hosts(hosts(&["h1", "h2", "h3"]), &[]).unwrap();
-        let known = |agents: [&str; 3]| SavedFleet {
+        let saved_fleet = |agents: [&str; 3]| SavedFleet {
             discovered: Vec::new(),
             agents: agents.map(str::to_owned).into(),
             tls: Some("/mine".into()),
         };
-        local.fleets.add("prod", &known(["tunnel", "h2", "h3"])).unwrap();
+        local.fleets.add("prod", &saved_fleet(["tunnel", "h2", "h3"])).unwrap();
         local.save_hosts(hosts(&["h1", "h2", "h4"]), &[]).unwrap();
-        assert_eq!(local.saved_fleet(), Ok(known(["tunnel", "h2", "h4"])));
+        assert_eq!(local.saved_fleet(), Ok(saved_fleet(["tunnel", "h2", "h4"])));
     }
 
     #[test]

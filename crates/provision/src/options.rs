@@ -73,7 +73,7 @@ pub struct Setup {
     /// How long to wait for all hosts to join the cluster, and for a certificate.
     #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = humantime::parse_duration)]
     pub timeout: Duration,
-    /// This run completes another command, which has asked its own questions.
+    /// This run is the last step of another command, which has already asked the user for confirmation.
     #[arg(skip)]
     pub is_update: bool,
     #[command(flatten)]
@@ -120,7 +120,8 @@ pub struct Https {
 }
 
 impl Https {
-    /// Release 0.4.0 moved a site with these options, so the checks for several front hosts may only warn.
+    /// Whether these options may be meant to move a site to another front host, as they did in release 0.4.0. Such
+    /// commands must keep working, so the checks for several front hosts then warn instead of failing.
     pub(crate) fn may_be_move(&self) -> bool {
         !self.domains.is_empty() && self.fronts.len() <= 1
     }

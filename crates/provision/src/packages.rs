@@ -7,25 +7,25 @@ use std::{
 
 use crate::{HostError, Report, Request, Session, facts::Host, ssh::Fault};
 
-/// A new cloud host may upgrade all of its packages at its first boot.
+/// How long to wait for apt's lock. A new cloud host may hold it to upgrade all of its packages at its first boot.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(600);
 const LOCK_INTERVAL: Duration = Duration::from_secs(3);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A package that no source of a host has.
-pub(crate) struct Missing {
+pub(crate) struct MissingPackage {
     pub(crate) name: String,
     pub(crate) cause: String,
     pub(crate) remedy: String,
 }
 
-/// Looks the packages up. With `may_refresh`, it updates apt's lists before it gives one up.
+/// Returns the unavailable packages. With `may_refresh`, updates apt's lists before reporting one as missing.
 pub(crate) fn missing(
     session: &Session,
     host: &Host,
     names: &[&str],
     may_refresh: bool,
-) -> Result<Vec<Missing>, HostError> {
+) -> Result<Vec<MissingPackage>, HostError> {
     let mut report = session.run(&host.ssh, "find packages", &[Request::FindPackages(names)])?;
     if may_refresh && report.get("missing").is_some() {
         session.progress(&format!("{}: updating its package lists", host.name()));
@@ -33,12 +33,12 @@ pub(crate) fn missing(
             run(session, host, "find packages", &[Request::RefreshPackages, Request::FindPackages(names)])?;
     }
     let describe = |name: &str| match report.get("source-error").filter(|error| !error.is_empty()) {
-        Some(error) => Missing {
+        Some(error) => MissingPackage {
             name: name.to_owned(),
             cause: format!("it cannot find the package {name}: {error}"),
             remedy: "make `apt-get update` work there".to_owned(),
         },
-        None => Missing {
+        None => MissingPackage {
             name: name.to_owned(),
             cause: format!("its package sources have no {name}"),
             remedy: remedy(&host.facts.distribution, name),

@@ -14,7 +14,7 @@ use atomicfile::PRIVATE;
 use tokio::time::sleep;
 
 pub use self::plan::Plan;
-use self::plan::{ClusterView, Surveyed};
+use self::plan::{ClusterView, SurveyedHost};
 use crate::{
     Request, Session,
     certificates::NewKey,
@@ -40,7 +40,7 @@ pub fn prepare(session: &Session, args: &ReplaceCa, is_named: bool) -> Result<Pl
         if args.without.contains(name) || hosts.iter().any(|it| it.host.name() == *name) {
             continue;
         }
-        // The plan refuses to go on without this host, unless it has left the cluster.
+        // A warning is enough here: if the unreachable host is still in the cluster, `Plan::new` fails below.
         match survey(session, ssh) {
             Ok(host) => hosts.push(host),
             Err(failure) => session.warn(&failure.text),
@@ -62,11 +62,11 @@ pub fn prepare(session: &Session, args: &ReplaceCa, is_named: bool) -> Result<Pl
     Ok(plan)
 }
 
-fn survey(session: &Session, ssh: &Destination) -> Result<Surveyed, Failure> {
+fn survey(session: &Session, ssh: &Destination) -> Result<SurveyedHost, Failure> {
     let host = session.inspect(ssh, None)?;
     let report = session.run(ssh, "ask its agent", &[Request::ShowCluster { socket: host.socket() }])?;
     let view = report.get("cluster").and_then(|json| serde_json::from_str::<ClusterView>(json).ok());
-    Ok(Surveyed { host, view })
+    Ok(SurveyedHost { host, view })
 }
 
 /// Succeeds only if no host of the cluster trusts another CA.
@@ -128,7 +128,8 @@ fn trust(cas: &str) -> Request<'_> {
     Request::Write { path: format!("{TLS_DIR}/ca.crt"), mode: PRIVATE, content: cas.as_bytes() }
 }
 
-/// If an agent takes longer, it only loses contact with the others until it has read its files.
+/// Gives the agents time to reload their certificate files. An agent that takes longer only loses contact with the
+/// others until it has read them.
 async fn wait_for_reload(session: &Session, plan: &Plan) {
     if plan.edits.len() > 1 {
         session.progress("waiting until the agents have read their files");
@@ -136,7 +137,8 @@ async fn wait_for_reload(session: &Session, plan: &Plan) {
     }
 }
 
-/// The restart also ends the agent's own connections to holders of old certificates.
+/// Makes the host trust only `ca`, and restarts its agent. The restart also closes the connections that the agent has
+/// opened to holders of old certificates.
 async fn remove_old_ca(session: &Session, host: &Host, ca: &str, can_rejoin: bool) -> Result<(), Failure> {
     let name = host.name();
     let mut requests = vec![trust(ca), Request::Check];
@@ -157,32 +159,36 @@ async fn remove_old_ca(session: &Session, host: &Host, ca: &str, can_rejoin: boo
     Ok(())
 }
 
-/// Asks the cluster as the new admin, because a host may have joined since the plan was made.
+/// Connects as the new admin, and checks that every member has the new CA. A host may have joined since planning.
 async fn verify(session: &mut Session, plan: &Plan) -> Result<(), Failure> {
     session.connect().await?;
     session.progress("waiting for the cluster");
-    let goal = (
+    let timeout_message = (
         "the hosts have the new CA, but the cluster does not answer",
         "find the cause: `deployinator status`. Behind a jump host, name a tunnel with `--agent ADDRESS`",
     );
-    let answer = cluster::poll(session, goal, READY_TIMEOUT, async |client| match client.cluster().await {
-        // The skipped hosts may have been the majority.
-        Ok(cluster) if cluster.stale && (plan.keeps_majority || plan.skipped.is_empty()) => {
-            Err(cluster.stale_reason)
-        }
-        answer @ (Ok(_) | Err(ClientError::Refused { .. })) => Ok(answer),
-        Err(error) => Err(error.to_string()),
-    });
+    let answer =
+        cluster::poll(session, timeout_message, READY_TIMEOUT, async |client| match client.cluster().await {
+            // Keep waiting for a majority, unless the cluster may have none without the skipped hosts.
+            Ok(cluster) if cluster.stale && (plan.keeps_majority || plan.skipped.is_empty()) => {
+                Err(cluster.stale_reason)
+            }
+            answer @ (Ok(_) | Err(ClientError::Refused { .. })) => Ok(answer),
+            Err(error) => Err(error.to_string()),
+        });
     let cluster = answer.await?.map_err(|error| {
         let next = format!("if {} is banned, choose another name: `--admin NAME`", plan.admin);
         Failure::new(Exit::Failed, error.to_string(), Some(&next))
     })?;
     let members = cluster.hosts.iter().filter_map(|it| it.host.parse().ok());
-    let mut left = plan.skipped.clone();
-    left.extend(members.filter(|name| plan.hosts().all(|changed| changed != *name)));
-    let Some(first) = left.first() else { return Ok(()) };
-    let text =
-        format!("{} can manage the fleet, but the old CA is still trusted by {}", plan.admin, join(&left));
+    let mut remaining = plan.skipped.clone();
+    remaining.extend(members.filter(|name| plan.hosts().all(|changed| changed != *name)));
+    let Some(first) = remaining.first() else { return Ok(()) };
+    let text = format!(
+        "{} can manage the fleet, but the old CA is still trusted by {}",
+        plan.admin,
+        join(&remaining)
+    );
     let next = match cluster.stale {
         true => "get a majority back, as `deployinator status` describes".to_owned(),
         false => format!(

@@ -25,10 +25,11 @@ pub enum Request<'a> {
         content: &'a [u8],
     },
     Remove(String),
-    /// Marks an action as due, so that the next run makes up for an interruption.
+    /// Records on the host that an action is due. If this run is interrupted, the next run performs it.
     Schedule(Action),
     /// Lets the agent check its configuration.
     Check,
+    /// Starts a draft: a temporary configuration, which `Draft` fills and `CheckDraft` validates.
     BeginDraft,
     Draft {
         name: &'a str,
@@ -83,7 +84,7 @@ pub enum Request<'a> {
     CheckCaddy,
     /// Ends the state "reloading", in which a rejected reload leaves Caddy's unit.
     EndCaddyReload,
-    /// Notes that Caddy runs its files, and deletes the logs that they no longer name.
+    /// Records that Caddy has loaded the current site files, and deletes the access logs that those no longer name.
     CaddyReloaded,
     ReadAccessLog {
         service: &'a ServiceName,
@@ -91,7 +92,7 @@ pub enum Request<'a> {
         count: u16,
     },
     UninstallCaddy,
-    /// `since` is the host's time from which Caddy's log counts.
+    /// Waits for the domain's certificate. Ignores Caddy's log entries before `since`, a time on the host's clock.
     AwaitCertificate {
         since: u64,
         timeout: Duration,
@@ -99,7 +100,7 @@ pub enum Request<'a> {
     },
     AwaitService(&'a Domain),
     /// Waits until a check responder answers.
-    Reach(SocketAddr),
+    AwaitResponder(SocketAddr),
     /// Reports the addresses that refuse a connection, and those that cannot be reached.
     Connect(&'a [SocketAddr]),
     Listen(&'a [SocketAddr]),
@@ -125,7 +126,7 @@ impl<'a> Request<'a> {
         to: &'a BTreeMap<String, String>,
     ) -> Vec<Self> {
         let mut written: Vec<_> = to.iter().filter(|(name, text)| from.get(*name) != Some(text)).collect();
-        // A host counts as new until it has this file.
+        // Write `HOST_FILE` last, because a host counts as new until it has that file.
         written.sort_by_key(|(name, _)| *name == HOST_FILE);
         let path = |name: &String| format!("{folder}/{name}");
         let writes = written.into_iter().map(|(name, text)| Self::Write {
@@ -150,7 +151,8 @@ impl<'a> Request<'a> {
 
     fn line(&self) -> String {
         let flag = |is_set: bool, word| if is_set { word } else { "" };
-        let words = |addresses: &[SocketAddr]| addresses.iter().map(word).collect::<Vec<_>>().join(" ");
+        let encode_all =
+            |addresses: &[SocketAddr]| addresses.iter().map(encode_address).collect::<Vec<_>>().join(" ");
         match self {
             Self::Inspect => line("inspect", ""),
             Self::ShowCluster { socket } => line("show-cluster", socket),
@@ -197,10 +199,10 @@ impl<'a> Request<'a> {
                 line("await-certificate", &format!("{since} {} {domain}", timeout.as_secs()))
             }
             Self::AwaitService(domain) => line("await-service", &domain.to_string()),
-            Self::Reach(address) => line("reach", &format!("{} {}", address.ip(), address.port())),
-            Self::Connect(addresses) => line("connect", &words(addresses)),
-            Self::Listen(addresses) => line("listen", &words(addresses)),
-            Self::StopListening(addresses) => line("stop-listening", &words(addresses)),
+            Self::AwaitResponder(address) => line("reach", &format!("{} {}", address.ip(), address.port())),
+            Self::Connect(addresses) => line("connect", &encode_all(addresses)),
+            Self::Listen(addresses) => line("listen", &encode_all(addresses)),
+            Self::StopListening(addresses) => line("stop-listening", &encode_all(addresses)),
             Self::AllowInUfw(rule) => line("allow-in-ufw", rule),
         }
     }
@@ -212,6 +214,6 @@ fn line(name: &str, argument: &str) -> String {
 }
 
 /// An address as the script reads and reports it: without brackets, which the shell would take for a pattern.
-pub(crate) fn word(address: &SocketAddr) -> String {
+pub(crate) fn encode_address(address: &SocketAddr) -> String {
     format!("{}/{}", address.ip(), address.port())
 }

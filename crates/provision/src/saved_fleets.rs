@@ -36,9 +36,11 @@ impl SavedFleet {
         self.discovered.iter().chain(self.agents.iter().filter(|agent| !self.discovered.contains(agent)))
     }
 
-    /// This fleet with its `current` hosts, if that changes it. A fleet that is reached by other addresses than its hosts' own,
-    /// as through a tunnel, stays as it is: from here, theirs may belong to other machines.
-    pub fn following(&self, current: &[SocketAddr]) -> Option<Self> {
+    /// Returns a copy that has `current` as its discovered agents, or `None` if there is nothing to update.
+    ///
+    /// A fleet that is reached indirectly, as through a tunnel, is never updated: on this machine's network, the hosts'
+    /// own addresses may belong to other machines.
+    pub fn with_discovered(&self, current: &[SocketAddr]) -> Option<Self> {
         let current: Vec<String> = current.iter().map(ToString::to_string).collect();
         let is_direct = self.candidates().any(|agent| current.contains(agent));
         let discovered: Vec<String> = current.into_iter().take(MAX_DISCOVERED).collect();
@@ -58,8 +60,8 @@ pub struct Fleets {
 impl Fleets {
     /// Returns `None` if neither `XDG_CONFIG_HOME` nor `HOME` is an absolute path.
     pub fn for_current_user() -> Option<Self> {
-        let named = |name: &str| env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
-        let base = named("XDG_CONFIG_HOME").or_else(|| Some(named("HOME")?.join(".config")))?;
+        let env_path = |name: &str| env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
+        let base = env_path("XDG_CONFIG_HOME").or_else(|| Some(env_path("HOME")?.join(".config")))?;
         Some(Self::at(&base))
     }
 
@@ -115,8 +117,8 @@ impl Fleets {
         let next = format!("recreate it: `deployinator fleets add {name} --agent ADDRESS`");
         let broken =
             |why: &str| Failure::new(Exit::Usage, format!("read {}: {why}", file.display()), Some(&next));
-        let known: SavedFleet = serde_json::from_str(&text).map_err(|error| broken(&error.to_string()))?;
-        if known.agents.is_empty() { Err(broken("it names no agent")) } else { Ok(known) }
+        let saved: SavedFleet = serde_json::from_str(&text).map_err(|error| broken(&error.to_string()))?;
+        if saved.agents.is_empty() { Err(broken("it names no agent")) } else { Ok(saved) }
     }
 
     fn unknown(&self, name: &str) -> Failure {
@@ -127,10 +129,10 @@ impl Fleets {
     }
 
     /// Saves a fleet, replacing any with the same name.
-    pub fn add(&self, name: &str, known: &SavedFleet) -> Result<(), Failure> {
+    pub fn add(&self, name: &str, saved: &SavedFleet) -> Result<(), Failure> {
         let file = self.file(name);
         let text =
-            serde_json::to_string_pretty(known).map_err(|error| failed("write", &file)(error.into()))?;
+            serde_json::to_string_pretty(saved).map_err(|error| failed("write", &file)(error.into()))?;
         write(&file, &format!("{text}\n"))
     }
 
@@ -159,8 +161,14 @@ impl Fleets {
         }
     }
 
-    /// The saved fleet of this name, if there is one. Fails if it does not trust the first CA in `ca`, and so is another fleet.
-    pub fn replaceable(&self, name: &str, ca: &str, rename: &str) -> Result<Option<SavedFleet>, Failure> {
+    /// Returns the saved fleet of this name, if any, which the caller may overwrite. Fails if that fleet does not trust
+    /// the first certificate in `ca`, because it is then a different fleet with the same name.
+    pub fn replaceable(
+        &self,
+        name: &str,
+        ca: &str,
+        rename_hint: &str,
+    ) -> Result<Option<SavedFleet>, Failure> {
         if !self.names()?.iter().any(|known| known == name) {
             return Ok(None);
         }
@@ -172,7 +180,7 @@ impl Fleets {
             return Ok(Some(saved));
         }
         let next = format!(
-            "to save this one under another name, {rename}; or if the fleet has a new CA, first forget the old entry: `deployinator fleets remove {name}`"
+            "to save this one under another name, {rename_hint}; or if the fleet has a new CA, first forget the old entry: `deployinator fleets remove {name}`"
         );
         Err(Failure::new(Exit::Rejected, format!("you have another fleet named {name}"), Some(&next)))
     }
@@ -193,15 +201,16 @@ impl Fleets {
 
 /// Writes the file atomically, creating its directory if needed.
 fn write(file: &Path, text: &str) -> Result<(), Failure> {
-    let made = fs::create_dir_all(file.parent().unwrap_or(file));
-    made.and_then(|()| atomicfile::replace(file, text.as_bytes(), atomicfile::PUBLIC))
+    let created = fs::create_dir_all(file.parent().unwrap_or(file));
+    created
+        .and_then(|()| atomicfile::replace(file, text.as_bytes(), atomicfile::PUBLIC))
         .map_err(failed("write", file))
 }
 
 fn failed(verb: &str, path: &Path) -> impl Fn(io::Error) -> Failure {
-    let what = format!("{verb} {}", path.display());
+    let action = format!("{verb} {}", path.display());
     let next = "fix that, or name agents with `--agent ADDRESS`";
-    move |error| Failure::new(Exit::Usage, format!("{what}: {error}"), Some(next))
+    move |error| Failure::new(Exit::Usage, format!("{action}: {error}"), Some(next))
 }
 
 #[cfg(test)]
@@ -214,13 +223,13 @@ mod tests {
             numbers.iter().map(|&number| ([10, 0, 0, number], 7100).into()).collect()
         };
         let saved = SavedFleet::new(vec!["10.0.0.1:7100".into()], None);
-        let first = saved.following(&hosts(&[1, 2])).unwrap();
-        assert_eq!(first.following(&hosts(&[1, 2])), None);
-        assert_eq!(first.following(&[]), None);
-        let second = first.following(&hosts(&[2, 3])).unwrap();
+        let first = saved.with_discovered(&hosts(&[1, 2])).unwrap();
+        assert_eq!(first.with_discovered(&hosts(&[1, 2])), None);
+        assert_eq!(first.with_discovered(&[]), None);
+        let second = first.with_discovered(&hosts(&[2, 3])).unwrap();
         assert_eq!(Vec::from_iter(second.candidates()), ["10.0.0.2:7100", "10.0.0.3:7100", "10.0.0.1:7100"]);
         let tunnel = SavedFleet::new(vec!["127.0.0.1:7100".into()], None);
-        assert_eq!(tunnel.following(&hosts(&[1, 2])), None);
+        assert_eq!(tunnel.with_discovered(&hosts(&[1, 2])), None);
     }
 
     #[test]

@@ -14,8 +14,9 @@ use model::HostId;
 use crate::{
     HostError, REBUILD_HINT, Report, Request, cluster, collect_all,
     facts::{Facts, Host},
-    if_gone, join,
+    join,
     local::{LocalState, RecordedHost, failed},
+    lost_host_hint,
     options::{Destination, SshArgs},
     resolve,
     ssh::Ssh,
@@ -24,14 +25,14 @@ use crate::{
 /// Shows the progress of one transfer. It gets the bytes so far, and the total.
 pub type Meter = Box<dyn FnMut(u64, u64) + Send>;
 
-/// The program that the user has called.
+/// The user interface of a command: progress, warnings and prompts.
 #[ports::async_trait(?Send)]
 pub trait Frontend {
     fn progress(&self, text: &str);
     fn warn(&self, text: &str);
     /// `verb` is a word such as "copied".
     fn meter(&self, verb: &'static str) -> Meter;
-    /// Asks if there is a user to ask, and fails unless they agree.
+    /// Asks for confirmation if the session is interactive, and fails if the user declines.
     fn confirm(&self, action: &str) -> Result<(), Failure>;
     /// Builds a client from values in the formats of `--agent` and `--tls`.
     async fn client(&self, agents: &[String], tls: &str) -> Result<Client, Failure>;
@@ -39,7 +40,7 @@ pub trait Frontend {
 
 /// One command's access to a fleet. It holds the lock of the fleet's folder, except in a dry run.
 pub struct Session {
-    /// It reaches this fleet, once that has hosts.
+    /// The fleet's API client. Usable once the fleet has hosts.
     pub client: Client,
     pub local: LocalState,
     /// The hosts of the cluster, or the reason why it does not answer.
@@ -147,7 +148,7 @@ impl Session {
         let facts = Facts::parse(&report).map_err(|cause| {
             Failure::new(Exit::Rejected, format!("{ssh}: {cause}"), Some("replace or delete that file"))
         })?;
-        // Only a file that works is remembered.
+        // Save a new `--ssh-config` only now that a login with it has succeeded.
         if self.has_new_ssh_config.take() && !self.local.record.hosts.is_empty() {
             self.local.save()?;
         }
@@ -165,7 +166,7 @@ impl Session {
         collect_all(hosts.iter().map(|RecordedHost { name, ssh, .. }| {
             self.inspect(ssh, None).map_err(|failure| {
                 let remedy = if self.members.is_ok() {
-                    if_gone(name)
+                    lost_host_hint(name)
                 } else {
                     format!(
                         "if another host is left, `deployinator status` shows the way back; {REBUILD_HINT}"
@@ -177,7 +178,7 @@ impl Session {
         }))
     }
 
-    /// Refuses a cluster with a host that this folder does not know, because a command would silently leave it out.
+    /// Fails if the cluster has a host that `setup.json` does not list, because a command would silently skip that host.
     pub fn check_all_recorded(&self) -> Result<(), Failure> {
         let is_recorded = |name: &HostId| self.local.record.hosts.iter().any(|host| host.name == *name);
         let Some((name, _)) = self.members.iter().flatten().find(|(name, _)| !is_recorded(name)) else {
@@ -204,7 +205,8 @@ impl Session {
             let text = format!("fleet {} has no hosts", self.local.fleet);
             return Err(Failure::new(Exit::Rejected, text, Some("add them: `deployinator setup HOST...`")));
         }
-        let (hosts, ca) = (self.inspect_recorded(&selected)?, self.local.ca_certificate()?);
+        let hosts = self.inspect_recorded(&selected)?;
+        let ca = self.local.ca_certificate()?;
         collect_all(hosts.into_iter().zip(&selected).map(|(host, RecordedHost { name, .. })| {
             if host.is_new() || host.is_foreign(ca.as_deref()) || host.name() != *name {
                 let next = match self.members {
@@ -238,7 +240,7 @@ impl Session {
         hostname.unwrap_or_else(|| agent.advertise.ip().to_string())
     }
 
-    /// The same with the port, in the format of `--agent`.
+    /// [`Self::agent_hostname`] with the port, in the format of `--agent`.
     pub(crate) fn agent_address(&self, host: &Host, settings: &Settings) -> String {
         let port = settings.agent.advertise.port();
         match self.agent_hostname(host, settings) {
@@ -247,7 +249,8 @@ impl Session {
         }
     }
 
-    /// The socket of the host's agent, unless that may have no cluster to rejoin after a restart.
+    /// The agent's socket, through which a restart waits for the agent to rejoin. `None` if the host is not known to be
+    /// a member, because it may then have no cluster to rejoin.
     pub(crate) fn rejoin_socket(&self, host: &Host) -> Option<String> {
         self.is_member(&host.name()).then(|| host.socket())
     }

@@ -18,7 +18,7 @@ use model::{HostId, ServiceName};
 
 use self::{
     https::SiteRequest,
-    plan::{Findings, Plan, Planner, pace::supports_pace},
+    plan::{Findings, Plan, Planner, pace::supports_fast_rollouts},
 };
 pub use self::{https::check_departure, summary::Summary};
 use crate::{
@@ -194,17 +194,17 @@ fn without_programs(hosts: &[Host]) -> Vec<&Host> {
 async fn prepare(session: &Session, args: &Setup, inputs: &mut Inputs) -> Result<Plan, Failure> {
     let draft = plan_addresses(session, args, inputs).await?;
     survey::check_jump_host(session, &draft.hosts).await?;
-    let of_hosts = draft.hosts.iter().map(|it| (&it.host, &it.warnings));
-    for (host, warnings) in of_hosts.chain(draft.fronts.iter().map(|it| (&it.host, &it.warnings))) {
+    let host_warnings = draft.hosts.iter().map(|it| (&it.host, &it.warnings));
+    for (host, warnings) in host_warnings.chain(draft.fronts.iter().map(|it| (&it.host, &it.warnings))) {
         warnings.iter().for_each(|warning| session.warn(&format!("{}: {warning}", host.name())));
     }
     inputs.findings.missing_files = survey::missing_files(session, args, &draft.hosts)?;
     inputs.findings.missing_files.iter().for_each(|warning| session.warn(warning));
     firewalls::check(session, args, &draft, &inputs.findings).await?;
-    draft.doubts.iter().for_each(|doubt| session.warn(doubt));
+    draft.warnings_to_confirm.iter().for_each(|warning| session.warn(warning));
     let borrows_account =
         args.user.is_none() && draft.hosts.iter().any(|it| it.borrows_account && it.copied_from.is_none());
-    if !args.ssh.dry_run && (borrows_account || !draft.doubts.is_empty()) {
+    if !args.ssh.dry_run && (borrows_account || !draft.warnings_to_confirm.is_empty()) {
         session.frontend.confirm("set up the hosts")?;
     }
     let reloaded = draft.fronts.iter().filter(|front| front.will_reload()).map(|front| &front.host);
@@ -214,8 +214,8 @@ async fn prepare(session: &Session, args: &Setup, inputs: &mut Inputs) -> Result
         firewalls::open(session, args, &draft, &mut inputs.findings)?;
     }
     firewalls::check_visitors(session, args, &draft).await;
-    // A dry run would find the ports closed that the real one opens.
-    let would_open = draft.hosts.iter().any(|host| firewalls::is_opened(args, host))
+    // Skip the port test in a dry run that would open ports: they are still closed, so the test would fail.
+    let would_open = draft.hosts.iter().any(|host| firewalls::will_open_ports(args, host))
         && draft.hosts.iter().all(|host| host.forbidden_ports.is_empty());
     if !(args.ssh.dry_run && would_open) {
         for front in &draft.fronts {
@@ -230,7 +230,7 @@ async fn prepare(session: &Session, args: &Setup, inputs: &mut Inputs) -> Result
     let bare = without_programs(&inputs.hosts);
     let staged = programs::stage(session, &bare, &inputs.programs, draft.fleet_level)?;
     inputs.findings.has_old_programs =
-        !staged.iter().filter_map(|report| report.get("version")).all(supports_pace);
+        !staged.iter().filter_map(|report| report.get("version")).all(supports_fast_rollouts);
     inputs.plan(session, args).inspect_err(|_| programs::discard(session, &bare))
 }
 
@@ -259,7 +259,8 @@ fn inspect_all(session: &Session, args: &Setup) -> Result<Vec<Host>, Failure> {
     }
     hosts.extend(others);
     hosts.sort_by_cached_key(|host| {
-        let (name, recorded) = (host.name(), &session.local.record.hosts);
+        let name = host.name();
+        let recorded = &session.local.record.hosts;
         (host.is_new(), recorded.iter().position(|it| it.name == name).unwrap_or(usize::MAX))
     });
     Ok(hosts)

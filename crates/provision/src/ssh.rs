@@ -121,7 +121,7 @@ impl Report {
     }
 
     pub(crate) fn lists(&self, key: &str, address: &SocketAddr) -> bool {
-        self.all(key).any(|listed| listed == request::word(address))
+        self.all(key).any(|listed| listed == request::encode_address(address))
     }
 }
 
@@ -135,7 +135,7 @@ pub(crate) struct Ssh {
 
 impl Ssh {
     pub(crate) fn new(config: Option<PathBuf>) -> Self {
-        // A socket's path ends at 103 bytes on macOS, where `TMPDIR` is long.
+        // Use /tmp: on macOS, a socket's path is limited to 103 bytes, and `TMPDIR` is long.
         let mut builder = tempfile::Builder::new();
         let sockets = builder
             .prefix("deployinator-ssh-")
@@ -145,7 +145,8 @@ impl Ssh {
         Self { config, sockets, sharing: RefCell::default() }
     }
 
-    /// Shares one connection for each host, unless the user does so already. `ufw limit` would refuse the sixth in 30 s.
+    /// The `ssh` options that reuse one connection for each host, unless the user has configured that already. Without
+    /// reuse, a `ufw limit` rule would refuse the sixth connection in 30 s.
     fn sharing(&self, host: &Destination) -> Vec<String> {
         let mut known = self.sharing.borrow_mut();
         let number = known.len();
@@ -203,7 +204,7 @@ impl Ssh {
         let mut command = self.command();
         command.args(self.sharing(host));
         command.args(["--", &host.to_string(), &login_command(script.len())]);
-        // `ssh` prints sign-in links there, and asks for the touch of a hardware key only if it is a terminal.
+        // `ssh` prints sign-in links to stderr, and prompts to touch a hardware key only if stderr is a terminal.
         command.stderr(if io::stderr().is_terminal() { Stdio::inherit() } else { Stdio::piped() });
         let output = exchange(command, &script, requests, meter).map_err(|error| HostError {
             fault: Fault::NoSshClient,
@@ -221,7 +222,7 @@ impl Ssh {
 }
 
 /// The remote command, which reads the script from standard input. It is one single-quoted line, so that any login
-/// shell accepts it. Its errors go to standard output, apart from those of `ssh`.
+/// shell accepts it. Its errors go to standard output, which keeps them separate from the errors of `ssh` itself.
 fn login_command(script_bytes: usize) -> String {
     let load = format!(r#"eval \"\$(dd bs=1 count={script_bytes} 2>/dev/null)\""#);
     format!(
@@ -261,13 +262,14 @@ fn send(mut input: ChildStdin, script: &str, requests: &[Request<'_>], mut meter
 }
 
 fn failure(host: &Destination, action: &str, output: &Output) -> HostError {
-    let (remote, own) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let remote = String::from_utf8_lossy(&output.stdout);
+    let own = String::from_utf8_lossy(&output.stderr);
     let is_own_error = output.status.code() == Some(SSH_ERROR);
     let report = Report(remote.to_string());
-    // Login scripts print before the marker.
+    // Drop the output of login scripts, which precedes the `begin` marker.
     let remote = remote.rsplit(&format!("{REPORT_PREFIX}begin")).next().unwrap_or_default();
     let text = if is_own_error || remote.trim().is_empty() { &own } else { remote };
-    // The output of an inspection may contain secrets from configuration files.
+    // Omit report lines, because those of an inspection may contain secrets from configuration files.
     let is_message = |line: &&str| !line.is_empty() && !line.starts_with(REPORT_PREFIX);
     let lines: Vec<&str> = text.lines().map(str::trim).filter(is_message).collect();
     let cause = match &lines[lines.len().saturating_sub(5)..] {
@@ -290,7 +292,7 @@ fn failure(host: &Destination, action: &str, output: &Output) -> HostError {
     HostError { fault, host: host.clone(), text: format!("{host}: {action}: {cause}") }
 }
 
-/// `ssh` has one exit code for all of its errors.
+/// Classifies an error of `ssh` by its message, because they all have the same exit code.
 fn ssh_fault(message: &str) -> Fault {
     if message.contains("IDENTIFICATION HAS CHANGED") {
         Fault::HostKeyChanged

@@ -27,19 +27,23 @@ pub(crate) struct Applier<M: Machine> {
     state: watch::Sender<Arc<M>>,
     applied: Option<LogId<M>>,
     membership: StoredMembership<M>,
-    outgrown: Arc<OnceLock<String>>,
+    unsupported_reason: Arc<OnceLock<String>>,
 }
 
 impl<M: Machine> Applier<M> {
-    /// `outgrown` receives the reason if the state requires a newer release.
-    pub(crate) fn new(store: Store, state: watch::Sender<Arc<M>>, outgrown: Arc<OnceLock<String>>) -> Self {
-        Self { store, state, applied: None, membership: StoredMembership::<M>::default(), outgrown }
+    /// `unsupported_reason` receives the reason if the state requires a newer release.
+    pub(crate) fn new(
+        store: Store,
+        state: watch::Sender<Arc<M>>,
+        unsupported_reason: Arc<OnceLock<String>>,
+    ) -> Self {
+        Self { store, state, applied: None, membership: StoredMembership::<M>::default(), unsupported_reason }
     }
 
     /// Fails if the state requires a newer release. The error stops the node before it applies another entry.
     fn check(&self, machine: &M) -> io::Result<()> {
-        let Some(why) = machine.outgrown() else { return Ok(()) };
-        let _ = self.outgrown.set(why.clone());
+        let Some(why) = machine.unsupported_reason() else { return Ok(()) };
+        let _ = self.unsupported_reason.set(why.clone());
         Err(io::Error::other(why))
     }
 }

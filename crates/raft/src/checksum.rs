@@ -16,12 +16,12 @@ impl Checksum {
     /// Computes the checksum of `bytes`.
     #[must_use]
     pub fn of(bytes: &[u8]) -> Self {
-        Self::default().and(bytes)
+        Self::default().update(bytes)
     }
 
     /// Extends the checksum with `bytes`.
     #[must_use]
-    pub fn and(self, bytes: &[u8]) -> Self {
+    pub fn update(self, bytes: &[u8]) -> Self {
         let fold = |sum: u64, &byte: &u8| (sum ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
         Self(bytes.iter().fold(self.0, fold))
     }

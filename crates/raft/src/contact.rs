@@ -46,17 +46,17 @@ impl<M: Machine> Node<M> {
     /// the leader or, as leader, with a quorum. Stays true during an election. Becomes false after the node's removal,
     /// even though a removed node is rarely notified.
     #[must_use]
-    pub fn takes_part(&self) -> bool {
-        let now = self.inner.status.borrow();
+    pub fn is_active_member(&self) -> bool {
+        let status = self.inner.status.borrow();
         // Long enough for the group to elect a new leader.
         let limit = self.inner.timers.election_max * 3;
-        if now.address(&now.node).is_none() {
+        if status.address(&status.node).is_none() {
             return false;
         }
-        match now.role {
+        match status.role {
             Role::Stopped => false,
-            Role::Leader if now.voters.len() == 1 => true,
-            Role::Leader if now.quorum_contact.is_some_and(|at| at.elapsed() < limit) => true,
+            Role::Leader if status.voters.len() == 1 => true,
+            Role::Leader if status.quorum_contact.is_some_and(|at| at.elapsed() < limit) => true,
             _ => self.inner.contact.elapsed() < limit,
         }
     }

@@ -122,7 +122,7 @@ pub(crate) enum WriteError {
     Change(ChangeError),
 }
 
-pub(crate) fn refused<M: Machine>(
+pub(crate) fn classify_write<M: Machine>(
     me: &NodeId,
     within: Duration,
     error: RaftError<Types<M>, ClientWriteError<Types<M>>>,

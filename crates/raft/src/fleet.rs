@@ -15,7 +15,7 @@ impl Machine for Fleet {
         Fleet::apply(self, revision, command)
     }
 
-    fn outgrown(&self) -> Option<String> {
-        self.check_supported().err().map(|outgrown| outgrown.to_string())
+    fn unsupported_reason(&self) -> Option<String> {
+        self.check_supported().err().map(|error| error.to_string())
     }
 }

@@ -72,7 +72,7 @@ pub use options::{Compaction, Options, Timers};
 pub use transport::{ConfigureEndpoint, Dial, plaintext};
 
 pub use checksum::Checksum;
-pub use rebuild::{LogPosition, Salvaged, found, salvage, verify};
+pub use rebuild::{LogPosition, Salvaged, create_group, salvage, verify};
 pub use service::PeerService;
 pub use status::{PeerProgress, RaftStatus, Role};
 pub use store::OpenError;

@@ -20,7 +20,7 @@ pub trait Machine: Clone + Default + Serialize + DeserializeOwned + Send + Sync 
 
     /// Returns a reason if this state requires a newer release, which stops the node. Checked after each command, and
     /// before each snapshot is installed.
-    fn outgrown(&self) -> Option<String> {
+    fn unsupported_reason(&self) -> Option<String> {
         None
     }
 }

@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::{
     ChangeError, Machine, Node, NodeId, ProposeError, RaftStatus, Role, TransferError,
-    error::{WriteError, reason, refused},
+    error::{WriteError, classify_write, reason},
     node::{LeaseRetry, deadline_after},
     types::{NodeInfo, Types},
 };
@@ -30,7 +30,8 @@ impl<M: Machine> Node<M> {
         within: Duration,
     ) -> Result<Revision, ChangeError> {
         let known = self.inner.status.borrow().address(&node);
-        let (deadline, added) = (deadline_after(within), node.clone());
+        let deadline = deadline_after(within);
+        let added = node.clone();
         let info = BTreeMap::from([(node, NodeInfo { address })]);
         let change = match known {
             Some(known) if known != address => ChangeMembers::SetNodes(info),
@@ -100,9 +101,10 @@ impl<M: Machine> Node<M> {
             (new, current.last_log)
         };
         for node in new {
-            let holds =
+            let has_caught_up =
                 |current: &RaftStatus| current.peers.get(&node).is_some_and(|peer| peer.matched >= goal);
-            match self.wait(deadline, |current| current.role != Role::Leader || holds(current)).await {
+            match self.wait(deadline, |current| current.role != Role::Leader || has_caught_up(current)).await
+            {
                 Ok(current) if current.role == Role::Leader => {}
                 Ok(current) => return Err(not_leader(&current).into()),
                 Err(current) => {
@@ -143,18 +145,19 @@ impl<M: Machine> Node<M> {
         self.check_running()?;
         loop {
             // Spawn a task, so that a timeout cannot cancel a voter change between its two steps.
-            let (raft, step) = (self.inner.raft.clone(), change.clone());
+            let raft = self.inner.raft.clone();
+            let step = change.clone();
             let precondition = [self.precondition(&change)?];
             let attempt =
                 tokio::spawn(async move { raft.change_membership_if(step, false, precondition).await });
             let answer = match timeout_at(deadline, attempt).await {
                 Ok(Ok(answer)) => answer,
-                Ok(Err(lost)) => {
-                    return Err(ProposeError::StoppedMeanwhile { reason: lost.to_string() }.into());
+                Ok(Err(join_error)) => {
+                    return Err(ProposeError::StoppedMeanwhile { reason: join_error.to_string() }.into());
                 }
                 Err(_) => return Err(ProposeError::Unknown { within }.into()),
             };
-            match answer.map_err(|error| refused(&self.inner.node, within, error)) {
+            match answer.map_err(|error| classify_write(&self.inner.node, within, error)) {
                 Ok(done) => return Ok(Revision(done.log_id.index())),
                 Err(WriteError::NoLease) if retry.wait().await => {}
                 Err(WriteError::NoLease) => return Err(ProposeError::NoQuorum.into()),
@@ -198,11 +201,12 @@ impl<M: Machine> Node<M> {
         }
         let max_silence = self.inner.timers.election_min + self.inner.timers.heartbeat;
         let to = successor(&current, max_silence).ok_or(TransferError::NoSuccessor)?;
-        let asked = self.inner.raft.trigger().transfer_leader(to.clone()).await;
-        asked.map_err(|fatal| TransferError::Stopped { reason: reason(&fatal) })?;
+        let triggered = self.inner.raft.trigger().transfer_leader(to.clone()).await;
+        triggered.map_err(|fatal| TransferError::Stopped { reason: reason(&fatal) })?;
         let me = &self.inner.node;
-        let taken = |current: &RaftStatus| current.leader.as_ref().is_some_and(|leader| leader != me);
-        match self.wait(deadline_after(within), taken).await {
+        let has_new_leader =
+            |current: &RaftStatus| current.leader.as_ref().is_some_and(|leader| leader != me);
+        match self.wait(deadline_after(within), has_new_leader).await {
             Ok(current) if current.role == Role::Stopped => {
                 Err(TransferError::Stopped { reason: current.stop_reason() })
             }
@@ -223,10 +227,10 @@ fn not_leader(current: &RaftStatus) -> ProposeError {
     }
 }
 
-/// The most up-to-date voter among those that responded within `fresh`.
-fn successor(current: &RaftStatus, fresh: Duration) -> Option<NodeId> {
+/// The most up-to-date voter among those that responded within `max_silence`.
+fn successor(current: &RaftStatus, max_silence: Duration) -> Option<NodeId> {
     let candidates = current.peers.iter().filter(|(node, peer)| {
-        current.voters.contains_key(*node) && peer.last_contact.is_some_and(|at| at.elapsed() <= fresh)
+        current.voters.contains_key(*node) && peer.last_contact.is_some_and(|at| at.elapsed() <= max_silence)
     });
     candidates.max_by_key(|(_, peer)| (peer.matched, peer.last_contact)).map(|(node, _)| node.clone())
 }

@@ -19,7 +19,7 @@ use crate::{
     peers::{CallError, Peers},
     types::{NodeInfo, Types, Vote},
     wire::{
-        Append, InstallSnapshot, Message, PART_BYTES, PartTaken, PreVote, RequestVote, SnapshotAnswer,
+        Append, InstallSnapshot, Message, PART_BYTES, PartAnswer, PreVote, RequestVote, SnapshotAnswer,
         SnapshotPart, TransferLeader,
     },
 };
@@ -153,18 +153,21 @@ impl<M: Machine> Connection<M> {
         snapshot: SnapshotOf<Types<M>, Bytes>,
         limit: Duration,
     ) -> Result<SnapshotResponse<Types<M>>, RPCError<Types<M>>> {
-        let (meta, mut rest) = (snapshot.meta, snapshot.snapshot);
+        let meta = snapshot.meta;
+        let mut rest = snapshot.snapshot;
         let state_bytes = rest.len() as u64;
-        let (mut sent, mut sum) = (0, Checksum::default());
-        while PART_BYTES < rest.len() {
+        let mut sent = 0;
+        let mut sum = Checksum::default();
+        while rest.len() > PART_BYTES {
             check_not_silenced(&self.peers)?;
             let part = rest.split_to(PART_BYTES);
-            let (vote, upto) = (vote.clone().into(), meta.last_log_id.clone().map(Into::into));
+            let vote = vote.clone().into();
+            let upto = meta.last_log_id.clone().map(Into::into);
             let message = SnapshotPart { vote, upto, offset_bytes: sent, state_bytes };
-            (sent, sum) = (sent + part.len() as u64, sum.and(&part));
-            let taken = self.peers.call(&self.target, self.info.address, &message, part, limit).await;
-            let PartTaken { held_bytes, deposed_by } =
-                taken.map_err(|error| self.classify(RPCTypes::InstallSnapshot, error))?;
+            (sent, sum) = (sent + part.len() as u64, sum.update(&part));
+            let response = self.peers.call(&self.target, self.info.address, &message, part, limit).await;
+            let PartAnswer { held_bytes, deposed_by } =
+                response.map_err(|error| self.classify(RPCTypes::InstallSnapshot, error))?;
             if let Some(vote) = deposed_by {
                 return Ok(SnapshotResponse::new(vote.into()));
             }
@@ -173,9 +176,10 @@ impl<M: Machine> Connection<M> {
             }
         }
         check_not_silenced(&self.peers)?;
-        let state_checksum = sum.and(&rest).to_string();
+        let state_checksum = sum.update(&rest).to_string();
         let revision = meta.last_log_id.as_ref().map(|last| last.index());
-        let (vote, meta) = (vote.into(), meta.into());
+        let vote = vote.into();
+        let meta = meta.into();
         let message = InstallSnapshot { vote, meta, before_bytes: sent, state_bytes, state_checksum };
         let answer = self.peers.call(&self.target, self.info.address, &message, rest, limit).await;
         let SnapshotAnswer { vote } =

@@ -23,7 +23,7 @@ use crate::{
     BootstrapError, Machine, NodeId, OpenError, Options, PeerService, ProposeError, RaftStatus, Role, Timers,
     applier::Applier,
     contact::Contact,
-    error::{WriteError, bootstrap, reason, refused},
+    error::{WriteError, bootstrap, classify_write, reason},
     network::Network,
     options,
     parts::SnapshotBuffer,
@@ -57,14 +57,14 @@ pub(crate) struct Inner<M: Machine> {
     state: watch::Receiver<Arc<M>>,
     pub(crate) store: Store,
     stopping: AtomicBool,
-    outgrown: Arc<OnceLock<String>>,
+    unsupported_reason: Arc<OnceLock<String>>,
     pub(crate) parts: SnapshotBuffer<Vote<M>>,
 }
 
 impl<M: Machine> Inner<M> {
     /// Stops the node because a received snapshot requires a newer release.
     pub(crate) fn stop_as_outdated(&self, why: String) {
-        let _ = self.outgrown.set(why);
+        let _ = self.unsupported_reason.set(why);
         let raft = self.raft.clone();
         tokio::spawn(async move { raft.shutdown().await });
     }
@@ -102,25 +102,38 @@ impl<M: Machine> Node<M> {
     ) -> Result<Self, OpenError> {
         let Options { node, cluster, timers, .. } = options;
         let (sender, state) = watch::channel(Arc::new(M::default()));
-        let outgrown = Arc::new(OnceLock::new());
-        let applier = Applier::new(store.clone(), sender, outgrown.clone());
+        let unsupported_reason = Arc::new(OnceLock::new());
+        let applier = Applier::new(store.clone(), sender, unsupported_reason.clone());
         let peers = Arc::new(Peers::new(node.clone(), cluster.clone(), transport, timers.clone()));
         let network = Network(Arc::clone(&peers));
         let started = Raft::<M>::new(node.clone(), Arc::new(config), network, store.clone(), applier).await;
         let raft = started.map_err(|fatal| {
-            let (node, path) = (node.clone(), store.path().to_owned());
-            match outgrown.get().cloned() {
-                Some(why) => OpenError::Outgrown { path, why },
+            let node = node.clone();
+            let path = store.path().to_owned();
+            match unsupported_reason.get().cloned() {
+                Some(why) => OpenError::NewerState { path, why },
                 None => OpenError::Start { node, path, problem: reason(&fatal) },
             }
         })?;
         let status = status::publish(&raft, peers);
         tokio::spawn(send_heartbeats(raft.clone(), status.clone(), timers.heartbeat));
         tokio::spawn(tick(raft.clone(), status.clone()));
-        let (contact, stopping) = (Contact::new(), AtomicBool::new(false));
+        let contact = Contact::new();
+        let stopping = AtomicBool::new(false);
         let parts = SnapshotBuffer::new(timers.snapshot);
-        let inner =
-            Inner { node, cluster, timers, raft, status, contact, state, store, stopping, outgrown, parts };
+        let inner = Inner {
+            node,
+            cluster,
+            timers,
+            raft,
+            status,
+            contact,
+            state,
+            store,
+            stopping,
+            unsupported_reason,
+            parts,
+        };
         Ok(Self { inner: Arc::new(inner) })
     }
 
@@ -163,7 +176,7 @@ impl<M: Machine> Node<M> {
             let Ok(answer) = timeout_at(deadline, attempt).await else {
                 return Err(ProposeError::Unknown { within });
             };
-            match answer.map_err(|error| refused(node, within, error)) {
+            match answer.map_err(|error| classify_write(node, within, error)) {
                 Ok(done) => {
                     let revision = Revision(done.log_id.index());
                     // Only entries without a command have no reply, and this one has a command.
@@ -179,9 +192,9 @@ impl<M: Machine> Node<M> {
 
     /// Fails if the node has stopped.
     pub(crate) fn check_running(&self) -> Result<(), ProposeError> {
-        let now = self.inner.status.borrow();
-        match now.role {
-            Role::Stopped => Err(ProposeError::Stopped { reason: now.stop_reason() }),
+        let status = self.inner.status.borrow();
+        match status.role {
+            Role::Stopped => Err(ProposeError::Stopped { reason: status.stop_reason() }),
             _ => Ok(()),
         }
     }
@@ -201,8 +214,8 @@ impl<M: Machine> Node<M> {
     /// Confirms leadership with a quorum. If this returns true, [`state`](Self::state) includes every command that was
     /// acknowledged before the call. A stale leader returns false.
     pub async fn confirm_leader(&self, within: Duration) -> bool {
-        let asked = self.inner.raft.ensure_linearizable(ReadPolicy::ReadIndex);
-        match timeout_at(deadline_after(within), asked).await {
+        let confirmation = self.inner.raft.ensure_linearizable(ReadPolicy::ReadIndex);
+        match timeout_at(deadline_after(within), confirmation).await {
             Ok(Ok(_)) => true,
             Ok(Err(RaftError::APIError(_) | RaftError::Fatal(_))) | Err(_) => false,
         }
@@ -210,8 +223,8 @@ impl<M: Machine> Node<M> {
 
     /// The reason, if the node stopped because the state requires a newer release.
     #[must_use]
-    pub fn outgrown(&self) -> Option<&str> {
-        self.inner.outgrown.get().map(String::as_str)
+    pub fn unsupported_reason(&self) -> Option<&str> {
+        self.inner.unsupported_reason.get().map(String::as_str)
     }
 
     /// The gRPC service for peers. It does not keep the node alive. The listener must set `TCP_NODELAY`, or each
@@ -256,7 +269,7 @@ async fn send_heartbeats<M: Machine>(
     mut status: watch::Receiver<RaftStatus>,
     interval: Duration,
 ) {
-    while status.wait_for(|now| now.role == Role::Leader).await.is_ok() {
+    while status.wait_for(|current| current.role == Role::Leader).await.is_ok() {
         // This fails only if the node has stopped, which also ends the loop.
         let _ = raft.trigger().heartbeat().await;
         sleep(interval).await;
@@ -266,12 +279,12 @@ async fn send_heartbeats<M: Machine>(
 /// Enables openraft's tick only while this node could start an election. The tick fires several times a second, which
 /// is wasted on the many hosts that never vote.
 async fn tick<M: Machine>(raft: Raft<M>, mut status: watch::Receiver<RaftStatus>) {
-    let may_elect = |now: &RaftStatus| {
-        now.role != Role::Leader
-            && (now.voters.contains_key(&now.node) || now.leaving.contains_key(&now.node))
+    let may_elect = |current: &RaftStatus| {
+        current.role != Role::Leader
+            && (current.voters.contains_key(&current.node) || current.leaving.contains_key(&current.node))
     };
     let mut ticks = true;
-    while status.wait_for(|now| may_elect(now) != ticks).await.is_ok() {
+    while status.wait_for(|current| may_elect(current) != ticks).await.is_ok() {
         ticks = !ticks;
         raft.runtime_config().tick(ticks);
     }
@@ -339,7 +352,8 @@ mod tests {
         );
         assert!(refused.may_still_commit());
         let mut status = node.status();
-        let stopped = tokio::time::timeout(within, status.wait_for(|now| now.role == Role::Stopped)).await;
+        let stopped =
+            tokio::time::timeout(within, status.wait_for(|current| current.role == Role::Stopped)).await;
         let failure = stopped.expect("node should stop").unwrap().failure.clone();
         assert!(failure.is_some_and(|failure| failure.contains("the store is closed")));
         let refused = node.propose(TallyCommand::Add(1), within).await.unwrap_err();

@@ -120,7 +120,7 @@ pub(crate) fn config(options: &Options) -> Result<Config, String> {
         replication_lag_threshold: 10,
         // Without pre-vote, a partitioned node rejoins with a higher term and forces a healthy leader to step down.
         enable_pre_vote: Some(true),
-        // This setting suppresses only heartbeats; see `silence`.
+        // Disabled because it suppresses only heartbeats. The `silence` module replaces it.
         quorum_loss_probe_interval: None,
         // A leader replicates entries before its own flush completes, so a crash can lose entries that followers
         // committed. If it resumed in the same term, it would silently reuse their log ids for different entries.

@@ -21,7 +21,7 @@ pub(crate) struct TransferInfo<V> {
     /// The sender's vote.
     pub(crate) vote: V,
     /// The sender and the snapshot's last log id.
-    pub(crate) of: String,
+    pub(crate) snapshot_id: String,
     /// The total size of the state.
     pub(crate) bytes: u64,
 }
@@ -63,7 +63,7 @@ struct Transfer<V> {
 
 impl<V> Transfer<V> {
     fn matches(&self, info: &TransferInfo<V>) -> bool {
-        (&self.info.of, self.info.bytes) == (&info.of, info.bytes)
+        (&self.info.snapshot_id, self.info.bytes) == (&info.snapshot_id, info.bytes)
     }
 }
 
@@ -77,13 +77,15 @@ impl<V: PartialOrd + Clone + Send + 'static> SnapshotBuffer<V> {
     }
 
     /// Appends a part if it is the next in order. Returns the number of bytes buffered for this transfer.
-    pub(crate) fn take(&self, info: &TransferInfo<V>, offset: u64, part: &[u8]) -> Result<u64, PartError> {
+    pub(crate) fn append(&self, info: &TransferInfo<V>, offset: u64, part: &[u8]) -> Result<u64, PartError> {
         let end = offset.saturating_add(part.len() as u64);
         let mut slot = self.slot();
         check(&slot, info, end)?;
         if offset == 0 {
             slot.generation += 1;
-            let (state, sum, last_progress) = (Vec::new(), Checksum::default(), Instant::now());
+            let state = Vec::new();
+            let sum = Checksum::default();
+            let last_progress = Instant::now();
             slot.transfer = Some(Transfer { info: info.clone(), state, sum, last_progress });
             tokio::spawn(expire(Arc::downgrade(&self.slot), slot.generation, self.idle_timeout));
         }
@@ -92,30 +94,30 @@ impl<V: PartialOrd + Clone + Send + 'static> SnapshotBuffer<V> {
         };
         if transfer.state.len() as u64 == offset && !part.is_empty() {
             transfer.state.extend_from_slice(part);
-            (transfer.sum, transfer.last_progress) = (transfer.sum.and(part), Instant::now());
+            (transfer.sum, transfer.last_progress) = (transfer.sum.update(part), Instant::now());
         }
         Ok(transfer.state.len() as u64)
     }
 
-    /// Appends the final part `end` at offset `before`, and returns the verified state. This consumes the buffer.
+    /// Appends `last_part` at `offset`, and returns the verified state. This consumes the buffer.
     pub(crate) fn finish(
         &self,
         info: &TransferInfo<V>,
-        before: u64,
-        end: Vec<u8>,
+        offset: u64,
+        last_part: Vec<u8>,
         checksum: &str,
     ) -> Result<Vec<u8>, PartError> {
         let mut slot = self.slot();
-        check(&slot, info, before.saturating_add(end.len() as u64))?;
-        let (state, sum) = if before == 0 {
-            let sum = Checksum::of(&end);
-            (end, sum)
+        check(&slot, info, offset.saturating_add(last_part.len() as u64))?;
+        let (state, sum) = if offset == 0 {
+            let sum = Checksum::of(&last_part);
+            (last_part, sum)
         } else {
             let matches =
-                |transfer: &mut Transfer<V>| transfer.matches(info) && transfer.state.len() as u64 == before;
+                |transfer: &mut Transfer<V>| transfer.matches(info) && transfer.state.len() as u64 == offset;
             let Transfer { mut state, sum, .. } = slot.transfer.take_if(matches).ok_or(PartError::Missing)?;
-            state.extend_from_slice(&end);
-            (state, sum.and(&end))
+            state.extend_from_slice(&last_part);
+            (state, sum.update(&last_part))
         };
         if (state.len() as u64, sum.to_string().as_str()) != (info.bytes, checksum) {
             return Err(PartError::Damaged { bytes: state.len(), sum });
@@ -125,7 +127,7 @@ impl<V: PartialOrd + Clone + Send + 'static> SnapshotBuffer<V> {
 }
 
 fn check<V: PartialOrd>(slot: &Slot<V>, info: &TransferInfo<V>, end: u64) -> Result<(), PartError> {
-    if STATE_LIMIT_BYTES < info.bytes {
+    if info.bytes > STATE_LIMIT_BYTES {
         return Err(PartError::TooLarge(info.bytes));
     }
     if info.bytes < end {
@@ -137,18 +139,20 @@ fn check<V: PartialOrd>(slot: &Slot<V>, info: &TransferInfo<V>, end: u64) -> Res
     }
 }
 
-/// Drops the transfer `which` when it has been idle for too long. Returns early if it completed or was replaced.
-async fn expire<V>(slot: Weak<Mutex<Slot<V>>>, which: u64, idle_timeout: Duration) {
+/// Drops the given generation's transfer once it has been idle too long. Returns early if it completed or was replaced.
+async fn expire<V>(slot: Weak<Mutex<Slot<V>>>, expected_generation: u64, idle_timeout: Duration) {
     let mut until = Instant::now() + idle_timeout;
     loop {
         sleep_until(until).await;
         let Some(slot) = slot.upgrade() else { return };
         let mut slot = slot.lock().unwrap_or_else(PoisonError::into_inner);
         let generation = slot.generation;
-        let Some(transfer) = slot.transfer.as_ref().filter(|_| generation == which) else { return };
+        let Some(transfer) = slot.transfer.as_ref().filter(|_| generation == expected_generation) else {
+            return;
+        };
         until = transfer.last_progress + idle_timeout;
         if until <= Instant::now() {
-            tracing::info!(of = %transfer.info.of, "an incoming snapshot transfer was interrupted");
+            tracing::info!(of = %transfer.info.snapshot_id, "an incoming snapshot transfer was interrupted");
             slot.transfer = None;
             return;
         }
@@ -162,7 +166,7 @@ mod tests {
     const LONG: Duration = Duration::from_secs(3600);
 
     fn transfer_info(vote: u64, name: &str, bytes: u64) -> TransferInfo<u64> {
-        TransferInfo { vote, of: name.to_owned(), bytes }
+        TransferInfo { vote, snapshot_id: name.to_owned(), bytes }
     }
 
     fn sum(whole: &str) -> String {
@@ -176,9 +180,9 @@ mod tests {
         assert_eq!(small, Ok(b"all".to_vec()), "small snapshot should need no parts");
         let a = transfer_info(1, "a", 7);
         let whole = sum("onetwo!");
-        assert_eq!(parts.take(&a, 0, b"one"), Ok(3));
-        assert_eq!(parts.take(&a, 3, b"two"), Ok(6));
-        assert_eq!(parts.take(&a, 3, b"two"), Ok(6), "a repeated part is ignored");
+        assert_eq!(parts.append(&a, 0, b"one"), Ok(3));
+        assert_eq!(parts.append(&a, 3, b"two"), Ok(6));
+        assert_eq!(parts.append(&a, 3, b"two"), Ok(6), "a repeated part is ignored");
         assert_eq!(
             parts.finish(&transfer_info(1, "a", 10), 9, b"!".to_vec(), &whole),
             Err(PartError::Missing)
@@ -194,9 +198,9 @@ mod tests {
             "snapshot should be returned only once"
         );
 
-        for (end, info) in [("?", 7), ("", 7)] {
-            let a = transfer_info(1, "a", info);
-            parts.take(&a, 0, b"onetwo").unwrap();
+        for (end, size) in [("?", 7), ("", 7)] {
+            let a = transfer_info(1, "a", size);
+            parts.append(&a, 0, b"onetwo").unwrap();
             let refused = parts.finish(&a, 6, end.as_bytes().to_vec(), &whole);
             assert!(matches!(refused, Err(PartError::Damaged { .. })), "{end}: {refused:?}");
         }
@@ -209,15 +213,15 @@ mod tests {
     async fn announced_size_and_limit_are_enforced() {
         let parts = SnapshotBuffer::new(LONG);
         let huge = STATE_LIMIT_BYTES + 1;
-        assert_eq!(parts.take(&transfer_info(1, "a", huge), 0, b"one"), Err(PartError::TooLarge(huge)));
-        assert_eq!(parts.take(&transfer_info(1, "a", 5), 0, b"one"), Ok(3));
-        assert_eq!(parts.take(&transfer_info(1, "a", 5), 3, b"two"), Err(PartError::Overrun(5)));
+        assert_eq!(parts.append(&transfer_info(1, "a", huge), 0, b"one"), Err(PartError::TooLarge(huge)));
+        assert_eq!(parts.append(&transfer_info(1, "a", 5), 0, b"one"), Ok(3));
+        assert_eq!(parts.append(&transfer_info(1, "a", 5), 3, b"two"), Err(PartError::Overrun(5)));
         assert_eq!(
             parts.finish(&transfer_info(1, "a", 5), 3, b"two".to_vec(), ""),
             Err(PartError::Overrun(5))
         );
         assert_eq!(
-            parts.take(&transfer_info(1, "a", 6), 3, b"two"),
+            parts.append(&transfer_info(1, "a", 6), 3, b"two"),
             Ok(0),
             "part with a different size should be ignored"
         );
@@ -227,25 +231,25 @@ mod tests {
     #[tokio::test]
     async fn new_transfer_replaces_old_unless_deposed() {
         let parts = SnapshotBuffer::new(LONG);
-        parts.take(&transfer_info(1, "a", 6), 0, b"one").unwrap();
-        assert_eq!(parts.take(&transfer_info(2, "b", 6), 3, b"two"), Ok(0), "its beginning is missing");
-        assert_eq!(parts.take(&transfer_info(2, "b", 6), 0, b"one"), Ok(3));
-        assert_eq!(parts.take(&transfer_info(1, "a", 6), 0, b"one"), Err(PartError::Deposed));
-        assert_eq!(parts.take(&transfer_info(2, "b", 6), 0, b"1"), Ok(1), "from the beginning again");
+        parts.append(&transfer_info(1, "a", 6), 0, b"one").unwrap();
+        assert_eq!(parts.append(&transfer_info(2, "b", 6), 3, b"two"), Ok(0), "its beginning is missing");
+        assert_eq!(parts.append(&transfer_info(2, "b", 6), 0, b"one"), Ok(3));
+        assert_eq!(parts.append(&transfer_info(1, "a", 6), 0, b"one"), Err(PartError::Deposed));
+        assert_eq!(parts.append(&transfer_info(2, "b", 6), 0, b"1"), Ok(1), "from the beginning again");
     }
 
     #[tokio::test]
     async fn abandoned_transfer_expires() {
         let parts = SnapshotBuffer::new(Duration::from_millis(200));
-        parts.take(&transfer_info(1, "a", 9), 0, b"one").unwrap();
+        parts.append(&transfer_info(1, "a", 9), 0, b"one").unwrap();
         let deadline = Instant::now() + LONG / 60;
         while parts.slot().transfer.is_some() {
             assert!(Instant::now() < deadline, "deadline has elapsed: transfer did not expire");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        assert_eq!(parts.take(&transfer_info(1, "a", 9), 3, b"two"), Ok(0), "the sender must start over");
+        assert_eq!(parts.append(&transfer_info(1, "a", 9), 3, b"two"), Ok(0), "the sender must start over");
         // A new transfer gets a fresh timeout.
-        parts.take(&transfer_info(1, "a", 9), 0, b"one").unwrap();
+        parts.append(&transfer_info(1, "a", 9), 0, b"one").unwrap();
         let slot = parts.slot();
         assert_eq!((slot.generation, slot.transfer.is_some()), (2, true));
     }

@@ -65,7 +65,7 @@ impl Peers {
 
     /// Whether this leader must suppress its messages; see [`Silence`].
     pub(crate) fn leader_is_silent(&self) -> bool {
-        self.silence.is_due(&self.timers, Instant::now())
+        self.silence.should_suppress(&self.timers, Instant::now())
     }
 
     /// Updates the quorum contact and the members' addresses from a new status.
@@ -86,9 +86,9 @@ impl Peers {
     }
 
     /// Records the result of a call, and logs changes in reachability.
-    fn record_result(&self, to: &NodeId, answered: Result<(), &CallError>) {
+    fn record_result(&self, to: &NodeId, result: Result<(), &CallError>) {
         let mut table = self.table.lock().unwrap_or_else(PoisonError::into_inner);
-        let Err(error) = answered else {
+        let Err(error) = result else {
             if let Some((since, true)) = table.silent.remove(to) {
                 tracing::info!(peer = %to, after_s = since.elapsed().as_secs(), "a peer is reachable again");
             }
@@ -194,12 +194,13 @@ mod tests {
             Server::builder().add_service(PeerServer::new(Unresponsive)).serve_with_incoming(incoming),
         );
         let me: NodeId = "a".parse().unwrap();
-        let late: NodeId = "b".parse().unwrap();
+        let slow_peer: NodeId = "b".parse().unwrap();
         let transport = Channels::new(plaintext(), Timers::default());
         let peers = Peers::new(me.clone(), "blue".parse().unwrap(), Box::new(transport), Timers::default());
         let message = RequestVote::from(VoteRequest::<Types<Tally>>::new(Vote::<Tally>::new(1, me), None));
         for _ in 0..20 {
-            let answer = peers.call(&late, address, &message, Bytes::new(), Duration::from_millis(50)).await;
+            let answer =
+                peers.call(&slow_peer, address, &message, Bytes::new(), Duration::from_millis(50)).await;
             assert!(matches!(answer, Err(CallError::TimedOut { .. })), "{:?}", answer.err());
         }
     }

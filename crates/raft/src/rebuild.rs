@@ -35,7 +35,7 @@ pub struct Salvaged<M> {
     /// The state after the last log entry.
     pub machine: M,
     /// The position of the last log entry.
-    pub held: LogPosition,
+    pub position: LogPosition,
 }
 
 /// Checks that a stopped node's store exists and is intact.
@@ -72,7 +72,7 @@ pub fn salvage<M: Machine>(
             }
             last = Some(entry.log_id());
         }
-        Ok(last.map(|last| Salvaged { machine, held: held::<M>(&last) }))
+        Ok(last.map(|last| Salvaged { machine, position: position_of::<M>(&last) }))
     };
     let salvaged = read();
     store.close();
@@ -84,7 +84,7 @@ pub fn salvage<M: Machine>(
 ///
 /// # Errors
 /// The file cannot be written. A partial file may remain, which a retry replaces.
-pub fn found<M: Machine>(
+pub fn create_group<M: Machine>(
     dir: &Path,
     node: &NodeId,
     address: SocketAddr,
@@ -113,14 +113,14 @@ pub fn found<M: Machine>(
     filled.map_err(unusable)
 }
 
-pub(crate) fn held<M: Machine>(last: &LogId<M>) -> LogPosition {
+pub(crate) fn position_of<M: Machine>(last: &LogId<M>) -> LogPosition {
     LogPosition { term: last.committed_leader_id().term, revision: Revision(last.index()) }
 }
 
 impl<M: Machine> Node<M> {
     /// The position of the last log entry. `None` if the log is empty or the node has stopped.
     #[must_use]
-    pub fn held(&self) -> Option<LogPosition> {
-        self.inner.store.last::<M>().ok().flatten().map(|last| held::<M>(&last))
+    pub fn log_position(&self) -> Option<LogPosition> {
+        self.inner.store.last::<M>().ok().flatten().map(|last| position_of::<M>(&last))
     }
 }

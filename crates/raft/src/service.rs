@@ -16,7 +16,7 @@ use crate::{
     parts::{PartError, TransferInfo},
     types::{LogId, SnapshotMeta, Vote},
     wire::{
-        Append, AppendAnswer, InstallSnapshot, Message, PartTaken, PreVote, RequestVote, SnapshotAnswer,
+        Append, AppendAnswer, InstallSnapshot, Message, PartAnswer, PreVote, RequestVote, SnapshotAnswer,
         SnapshotPart, TransferLeader, TransferRefused, VERSION, VoteAnswer,
     },
 };
@@ -52,7 +52,8 @@ impl<M: Machine> Peer for PeerService<M> {
 
 /// Rejects a request with the wrong version, cluster or recipient.
 fn check_envelope<M: Machine>(node: &Inner<M>, request: &PeerRequest) -> Result<(), Status> {
-    let (me, cluster) = (&node.node, &node.cluster);
+    let me = &node.node;
+    let cluster = &node.cluster;
     let PeerRequest { version, cluster: theirs, from, to, .. } = request;
     if *version != VERSION {
         return Err(Status::failed_precondition(format!(
@@ -75,29 +76,32 @@ async fn dispatch<M: Machine>(node: &Inner<M>, request: PeerRequest) -> Result<V
     match request.kind.as_str() {
         Append::<M::Command>::KIND => {
             let append = read::<Append<M::Command>>(&request)?.into();
-            let taken = raft.append_entries(append).await.map_err(|error| stopped(node, &error))?;
-            let taken = AppendAnswer::from(taken);
+            let response = raft.append_entries(append).await.map_err(|error| stopped(node, &error))?;
+            let response = AppendAnswer::from(response);
             // A message from a stale leader does not count as contact.
-            if !matches!(taken, AppendAnswer::HigherVote(_)) {
+            if !matches!(response, AppendAnswer::HigherVote(_)) {
                 node.contact.record();
             }
-            answer(&taken)
+            encode_answer(&response)
         }
         RequestVote::KIND => {
-            let ask = read::<RequestVote>(&request)?.into();
-            answer(&VoteAnswer::from(raft.vote(ask).await.map_err(|error| stopped(node, &error))?))
+            let message = read::<RequestVote>(&request)?.into();
+            encode_answer(&VoteAnswer::from(raft.vote(message).await.map_err(|error| stopped(node, &error))?))
         }
         PreVote::KIND => {
-            let ask = read::<PreVote>(&request)?.0.into();
-            answer(&VoteAnswer::from(raft.pre_vote(ask).await.map_err(|error| stopped(node, &error))?))
+            let message = read::<PreVote>(&request)?.0.into();
+            encode_answer(&VoteAnswer::from(
+                raft.pre_vote(message).await.map_err(|error| stopped(node, &error))?,
+            ))
         }
         TransferLeader::KIND => {
-            let ask = read::<TransferLeader>(&request)?.into();
-            let taken = raft.handle_transfer_leader(ask).await.map_err(|error| stopped(node, &error))?;
-            answer(&taken.map_err(TransferRefused::from))
+            let message = read::<TransferLeader>(&request)?.into();
+            let response =
+                raft.handle_transfer_leader(message).await.map_err(|error| stopped(node, &error))?;
+            encode_answer(&response.map_err(TransferRefused::from))
         }
         InstallSnapshot::KIND => install(node, request).await,
-        SnapshotPart::KIND => part(node, &request),
+        SnapshotPart::KIND => receive_part(node, &request),
         unknown => Err(Status::unimplemented(format!(
             "node {} does not know messages of kind {unknown:?}",
             node.node
@@ -108,9 +112,10 @@ async fn dispatch<M: Machine>(node: &Inner<M>, request: PeerRequest) -> Result<V
 /// Handles the final or only message of a snapshot.
 async fn install<M: Machine>(node: &Inner<M>, mut request: PeerRequest) -> Result<Vec<u8>, Status> {
     let InstallSnapshot { vote, meta, before_bytes, state_bytes, state_checksum } = read(&request)?;
-    let (vote, meta): (Vote<M>, SnapshotMeta<M>) = (vote.into(), meta.into());
-    let of = snapshot_id::<M>(&request, meta.last_log_id.as_ref());
-    let info = TransferInfo { vote: vote.clone(), of, bytes: state_bytes };
+    let vote: Vote<M> = vote.into();
+    let meta: SnapshotMeta<M> = meta.into();
+    let id = snapshot_id::<M>(&request, meta.last_log_id.as_ref());
+    let info = TransferInfo { vote: vote.clone(), snapshot_id: id, bytes: state_bytes };
     let end = std::mem::take(&mut request.state);
     let state = node.parts.finish(&info, before_bytes, end, &state_checksum);
     request.state = state.map_err(|error| refusal(&request, &error))?;
@@ -118,31 +123,33 @@ async fn install<M: Machine>(node: &Inner<M>, mut request: PeerRequest) -> Resul
     // the node.
     let machine =
         serde_json::from_slice::<M>(&request.state).map_err(|error| unreadable(&request, &error))?;
-    if let Some(why) = machine.outgrown() {
+    if let Some(why) = machine.unsupported_reason() {
         node.stop_as_outdated(why.clone());
         return Err(Status::failed_precondition(why));
     }
     let revision = meta.last_log_id.as_ref().map(|last| last.index());
     let snapshot = Snapshot { meta, snapshot: bytes::Bytes::from(request.state) };
-    let taken =
+    let response =
         node.raft.install_full_snapshot(vote, snapshot).await.map_err(|error| stopped(node, &error))?;
     tracing::info!(peer = %request.from, revision, "received a snapshot");
     node.contact.record();
-    answer(&SnapshotAnswer { vote: taken.vote.into() })
+    encode_answer(&SnapshotAnswer { vote: response.vote.into() })
 }
 
 /// Buffers a part of a snapshot, unless the sender's vote is stale.
-fn part<M: Machine>(node: &Inner<M>, request: &PeerRequest) -> Result<Vec<u8>, Status> {
+fn receive_part<M: Machine>(node: &Inner<M>, request: &PeerRequest) -> Result<Vec<u8>, Status> {
     let SnapshotPart { vote, upto, offset_bytes, state_bytes } = read(request)?;
-    let (vote, upto): (Vote<M>, Option<LogId<M>>) = (vote.into(), upto.map(Into::into));
+    let vote: Vote<M> = vote.into();
+    let upto: Option<LogId<M>> = upto.map(Into::into);
     let known = node.raft.metrics().borrow_watched().vote.clone();
     if vote < known {
-        return answer(&PartTaken { held_bytes: 0, deposed_by: Some(known.into()) });
+        return encode_answer(&PartAnswer { held_bytes: 0, deposed_by: Some(known.into()) });
     }
-    let info = TransferInfo { vote, of: snapshot_id::<M>(request, upto.as_ref()), bytes: state_bytes };
-    let taken = node.parts.take(&info, offset_bytes, &request.state);
-    let held_bytes = taken.map_err(|error| refusal(request, &error))?;
-    answer(&PartTaken { held_bytes, deposed_by: None })
+    let info =
+        TransferInfo { vote, snapshot_id: snapshot_id::<M>(request, upto.as_ref()), bytes: state_bytes };
+    let appended = node.parts.append(&info, offset_bytes, &request.state);
+    let buffered_bytes = appended.map_err(|error| refusal(request, &error))?;
+    encode_answer(&PartAnswer { held_bytes: buffered_bytes, deposed_by: None })
 }
 
 fn stopped<M: Machine>(node: &Inner<M>, error: &dyn std::fmt::Display) -> Status {
@@ -173,6 +180,6 @@ fn unreadable(request: &PeerRequest, error: &serde_json::Error) -> Status {
     Status::invalid_argument(format!("the {kind} message of node {from} cannot be read: {error}"))
 }
 
-fn answer<T: Serialize>(answer: &T) -> Result<Vec<u8>, Status> {
+fn encode_answer<T: Serialize>(answer: &T) -> Result<Vec<u8>, Status> {
     serde_json::to_vec(answer).map_err(|error| Status::internal(format!("write the answer: {error}")))
 }

@@ -24,7 +24,7 @@ pub(crate) struct Silence(Mutex<QuorumState>);
 #[derive(Debug, Default)]
 struct QuorumState {
     /// The term, the voters, and the time at which either last changed. The lease never starts before that time.
-    era: Option<(u64, BTreeSet<NodeId>, Instant)>,
+    epoch: Option<(u64, BTreeSet<NodeId>, Instant)>,
     /// When a quorum last confirmed this leader. `None` if this node is the only voter, or not the leader.
     confirmed: Option<Instant>,
 }
@@ -36,29 +36,31 @@ impl Silence {
             *state = QuorumState::default();
             return;
         }
-        let same = |(term, voters, _): &(u64, BTreeSet<NodeId>, Instant)| {
+        let is_same_epoch = |(term, voters, _): &(u64, BTreeSet<NodeId>, Instant)| {
             *term == status.term && voters.iter().eq(status.voters.keys())
         };
-        if !state.era.as_ref().is_some_and(same) {
-            state.era = Some((status.term, status.voters.keys().cloned().collect(), now));
+        if !state.epoch.as_ref().is_some_and(is_same_epoch) {
+            state.epoch = Some((status.term, status.voters.keys().cloned().collect(), now));
         }
         let alone = status.voters.keys().eq([&status.node]);
-        let since = state.era.as_ref().map(|(_, _, since)| *since);
+        let since = state.epoch.as_ref().map(|(_, _, since)| *since);
         state.confirmed = if alone { None } else { since.max(status.quorum_contact) };
     }
 
     /// Whether the leader's messages must be suppressed at `now`.
-    pub(crate) fn is_due(&self, timers: &Timers, now: Instant) -> bool {
+    pub(crate) fn should_suppress(&self, timers: &Timers, now: Instant) -> bool {
         let state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        state.confirmed.is_some_and(|at| is_due(now.saturating_duration_since(at), timers))
+        state.confirmed.is_some_and(|at| should_suppress(now.saturating_duration_since(at), timers))
     }
 }
 
 /// Whether a leader must be silent, given the time since a quorum last confirmed it.
 ///
 /// The silence covers the followers' lease, one election, and a second one after a split vote or a late lease expiry.
-fn is_due(unconfirmed: Duration, timers: &Timers) -> bool {
-    let (silent, active) = (timers.election_max * 3, timers.election_max);
+fn should_suppress(unconfirmed: Duration, timers: &Timers) -> bool {
+    let silent = timers.election_max * 3;
+    let active = timers.election_max;
+    // Once the lease has expired, silent and active periods alternate.
     match unconfirmed.checked_sub(timers.election_max) {
         Some(over) => over.as_nanos() % (silent + active).as_nanos().max(1) < silent.as_nanos(),
         None => false,
@@ -70,9 +72,9 @@ mod tests {
     use super::*;
 
     /// Whether the leader is silent `eighths / 8 * election_max` after its last quorum contact.
-    fn due(eighths: u32) -> bool {
+    fn is_silent(eighths: u32) -> bool {
         let timers = Timers::default();
-        is_due(timers.election_max * eighths / 8, &timers)
+        should_suppress(timers.election_max * eighths / 8, &timers)
     }
 
     #[test]
@@ -88,7 +90,7 @@ mod tests {
             (63, true),
             (64, false),
         ] {
-            assert_eq!(due(eighths), silent, "{eighths} eighths after quorum contact");
+            assert_eq!(is_silent(eighths), silent, "{eighths} eighths after quorum contact");
         }
     }
 
@@ -121,21 +123,21 @@ mod tests {
         let silence = Silence::default();
         let start = Instant::now();
         let later = start + timers.election_max;
-        assert!(!silence.is_due(&timers, later), "nothing is known yet");
+        assert!(!silence.should_suppress(&timers, later), "nothing is known yet");
 
         silence.update(&status(Role::Leader, 1, &["a", "b"], None), start);
-        assert!(!silence.is_due(&timers, start), "it was elected a moment ago");
+        assert!(!silence.should_suppress(&timers, start), "it was elected a moment ago");
         silence.update(&status(Role::Leader, 1, &["a", "b"], None), later);
-        assert!(silence.is_due(&timers, later), "no response since the election");
+        assert!(silence.should_suppress(&timers, later), "no response since the election");
         silence.update(&status(Role::Leader, 1, &["a", "b"], Some(later)), later);
-        assert!(!silence.is_due(&timers, later), "a quorum has answered");
+        assert!(!silence.should_suppress(&timers, later), "a quorum has answered");
 
         let end = later + timers.election_max;
         silence.update(&status(Role::Leader, 1, &["a", "b", "c"], None), end);
-        assert!(!silence.is_due(&timers, end), "the voters have just changed");
+        assert!(!silence.should_suppress(&timers, end), "the voters have just changed");
         silence.update(&status(Role::Leader, 1, &["a"], None), end);
-        assert!(!silence.is_due(&timers, end + timers.election_max), "it is the only voter");
+        assert!(!silence.should_suppress(&timers, end + timers.election_max), "it is the only voter");
         silence.update(&status(Role::Follower, 2, &["a", "b"], None), end);
-        assert!(!silence.is_due(&timers, end + timers.election_max), "it does not lead");
+        assert!(!silence.should_suppress(&timers, end + timers.election_max), "it does not lead");
     }
 }

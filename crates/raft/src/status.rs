@@ -101,12 +101,12 @@ pub(crate) fn publish<M: Machine>(raft: &Raft<M>, peers: Arc<Peers>) -> watch::R
     tokio::spawn(async move {
         loop {
             let ended = metrics.changed().await.is_err();
-            let mut now = status::<M>(&metrics.borrow_and_update());
+            let mut current = status::<M>(&metrics.borrow_and_update());
             if ended {
-                now.role = Role::Stopped;
+                current.role = Role::Stopped;
             }
-            peers.update(&now);
-            sender.send_if_modified(|before| std::mem::replace(before, now) != *before);
+            peers.update(&current);
+            sender.send_if_modified(|before| std::mem::replace(before, current) != *before);
             if ended {
                 return;
             }
@@ -208,7 +208,7 @@ mod tests {
     #[test]
     fn voter_is_leaving_until_removal_commits() {
         let mut metrics = Metrics::<Tally>::new_initial("a".parse().unwrap());
-        let mut seen = |newest: &[&[&str]], committed: &[&[&str]]| {
+        let mut voters_and_leaving = |newest: &[&[&str]], committed: &[&[&str]]| {
             metrics.membership_config = membership(newest);
             metrics.committed_membership_config = membership(committed);
             let RaftStatus { voters, leaving, .. } = status::<Tally>(&metrics);
@@ -216,8 +216,8 @@ mod tests {
         };
         let both: &[&[&str]] = &[&["a"], &["b"]];
         let new: &[&[&str]] = &[&["b"]];
-        assert_eq!(seen(both, &[&["a"]]), ["a b", ""]);
-        assert_eq!(seen(new, both), ["b", "a"], "the removal is not committed");
-        assert_eq!(seen(new, new), ["b", ""]);
+        assert_eq!(voters_and_leaving(both, &[&["a"]]), ["a b", ""]);
+        assert_eq!(voters_and_leaving(new, both), ["b", "a"], "the removal is not committed");
+        assert_eq!(voters_and_leaving(new, new), ["b", ""]);
     }
 }

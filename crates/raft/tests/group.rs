@@ -16,19 +16,21 @@ async fn followers_know_the_elected_leader() {
     assert_eq!(group.wait_for_convergence(later).await.sum, 5);
 
     for name in group.hosts.keys().filter(|name| **name != leader) {
-        let status =
-            group.wait_for_status(name, "knows its leader", |now| now.leader.as_ref() == Some(&leader)).await;
+        let status = group
+            .wait_for_status(name, "knows its leader", |status| status.leader.as_ref() == Some(&leader))
+            .await;
         assert_eq!(status.role, Role::Follower);
         assert_eq!(status.voters.len(), 3);
         assert!(status.peers.is_empty());
         let follower = &group.hosts[name].node;
         assert!(!follower.confirm_leader(CALL_TIMEOUT).await);
-        let refused = follower.propose(TallyCommand::Add(1), CALL_TIMEOUT).await.unwrap_err();
+        let error = follower.propose(TallyCommand::Add(1), CALL_TIMEOUT).await.unwrap_err();
         let expected = Some((leader.clone(), group.hosts[&leader].address));
-        assert_eq!(refused, ProposeError::NotLeader { leader: expected });
+        assert_eq!(error, ProposeError::NotLeader { leader: expected });
     }
-    let caught_up =
-        |now: &raft::RaftStatus| now.peers.len() == 2 && now.peers.values().all(|peer| peer.lag == 0);
+    let caught_up = |status: &raft::RaftStatus| {
+        status.peers.len() == 2 && status.peers.values().all(|peer| peer.lag == 0)
+    };
     let status = group.wait_for_status(&leader, "sees both others caught up", caught_up).await;
     assert!(status.peers.values().all(|peer| peer.last_contact.is_some()));
     assert!(status.quorum_contact.is_some());
@@ -41,8 +43,8 @@ async fn bootstrap_works_once_and_requires_membership() {
     let host = group.host("a");
     assert!(!host.node.is_initialised().await.unwrap());
     assert_eq!(host.node.status().borrow().role, Role::Learner);
-    let refused = host.node.propose(TallyCommand::Add(1), CALL_TIMEOUT).await.unwrap_err();
-    assert_eq!(refused, ProposeError::NotLeader { leader: None });
+    let error = host.node.propose(TallyCommand::Add(1), CALL_TIMEOUT).await.unwrap_err();
+    assert_eq!(error, ProposeError::NotLeader { leader: None });
 
     let others = BTreeMap::from([(id("b"), host.address)]);
     assert_eq!(host.node.bootstrap(others).await, Err(BootstrapError::NotAMember { node: id("a") }));
@@ -111,13 +113,13 @@ async fn partitioned_leader_reports_no_quorum() {
     loop {
         assert!(Instant::now() < deadline, "deadline has elapsed: {old} did not notice that it was cut off");
         let started = Instant::now();
-        let refused = group.hosts[&old].node.propose(TallyCommand::Add(1000), within).await.unwrap_err();
+        let error = group.hosts[&old].node.propose(TallyCommand::Add(1000), within).await.unwrap_err();
         assert!(
             started.elapsed() < within + slack,
             "deadline has elapsed: an answer took {:?}",
             started.elapsed()
         );
-        match refused {
+        match error {
             ProposeError::NoQuorum => break,
             ProposeError::Unknown { .. } => {}
             other => panic!("{other}"),
@@ -131,7 +133,9 @@ async fn partitioned_leader_reports_no_quorum() {
     assert_ne!(new, old);
     let revision = group.commit(TallyCommand::Add(10)).await;
     group.network.heal(&old);
-    group.wait_for_status(&old, "follows the new leader", |now| now.leader.as_ref() == Some(&new)).await;
+    group
+        .wait_for_status(&old, "follows the new leader", |status| status.leader.as_ref() == Some(&new))
+        .await;
     assert_eq!(group.wait_for_convergence(revision).await.sum, 11, "uncommitted entries are discarded");
 }
 
@@ -151,7 +155,9 @@ async fn leader_with_blocked_inbound_is_replaced() {
     assert_ne!(new, old);
     let revision = group.commit(TallyCommand::Add(1000)).await;
     group.network.unblock_inbound(&old);
-    group.wait_for_status(&old, "follows the new leader", |now| now.leader.as_ref() == Some(&new)).await;
+    group
+        .wait_for_status(&old, "follows the new leader", |status| status.leader.as_ref() == Some(&new))
+        .await;
     let sum = group.wait_for_convergence(revision).await.sum;
     assert!((1001..=1201).contains(&sum), "{sum}");
 }
@@ -164,7 +170,7 @@ async fn halt_leaves_pending_proposal_undecided() {
     group.network.block_inbound(&old);
     let node = group.hosts[&old].node.clone();
     let proposal = tokio::spawn(async move { node.propose(TallyCommand::Add(10), WAIT_TIMEOUT).await });
-    group.wait_for_status(&old, "has appended the entry", |now| now.last_log > Some(newest)).await;
+    group.wait_for_status(&old, "has appended the entry", |status| status.last_log > Some(newest)).await;
     group.hosts[&old].node.halt().await;
     let error = proposal.await.unwrap().unwrap_err();
     assert!(matches!(error, ProposeError::StoppedMeanwhile { .. }) && error.may_still_commit(), "{error}");
@@ -182,14 +188,15 @@ async fn returning_follower_does_not_unseat_leader() {
     let isolated = group.hosts.keys().find(|name| **name != leader).unwrap().clone();
     let term = group.hosts[&leader].node.status().borrow().term;
     // Wait for the first contact, from which the follower's silence is measured.
-    let has_contact = |now: &raft::RaftStatus| now.peers[&isolated].last_contact.is_some();
+    let has_contact = |status: &raft::RaftStatus| status.peers[&isolated].last_contact.is_some();
     group.wait_for_status(&leader, "has contact with the follower", has_contact).await;
 
     group.network.cut(&isolated);
     // Long enough for the follower to attempt several elections, each of which pre-vote must stop.
-    let long = group.timers.election_max * 3;
-    let silent =
-        |now: &raft::RaftStatus| now.peers[&isolated].last_contact.is_some_and(|at| at.elapsed() > long);
+    let partition_duration = group.timers.election_max * 3;
+    let silent = |status: &raft::RaftStatus| {
+        status.peers[&isolated].last_contact.is_some_and(|at| at.elapsed() > partition_duration)
+    };
     group.wait_for_status(&leader, "has lost contact with the follower", silent).await;
     let revision = group.commit(TallyCommand::Add(1)).await;
     group.network.heal(&isolated);
@@ -217,8 +224,8 @@ async fn concurrent_proposals_apply_in_one_order() {
     assert_eq!(answers.iter().map(|(_, sum)| *sum).collect::<Vec<_>>(), (1..=200).collect::<Vec<_>>());
     let last = answers.last().unwrap().0;
     assert_eq!(group.wait_for_convergence(last).await.applied, 200);
-    wait_for(group.hosts[&leader].node.status(), "the status catches up", |now| {
-        now.last_applied >= Some(last)
+    wait_for(group.hosts[&leader].node.status(), "the status catches up", |status| {
+        status.last_applied >= Some(last)
     })
     .await;
 }

@@ -25,7 +25,7 @@ async fn open(dir: &Path) -> Node<Tally> {
     if !node.is_initialised().await.unwrap() {
         node.bootstrap(BTreeMap::from([(id("a"), "127.0.0.1:9".parse().unwrap())])).await.unwrap();
     }
-    wait_for(node.status(), "the only node leads", |now| now.role == Role::Leader).await;
+    wait_for(node.status(), "the only node leads", |status| status.role == Role::Leader).await;
     node
 }
 
@@ -58,9 +58,9 @@ fn run_and_kill(dir: &Path, acknowledgements: usize) -> u64 {
     let mut child = KillOnDrop(command.stdout(Stdio::piped()).spawn().unwrap());
     let lines = BufReader::new(child.0.stdout.take().unwrap()).lines();
     let mut sums = lines.map_while(Result::ok).filter_map(|line| line.strip_prefix("sum ")?.parse().ok());
-    let seen = sums.by_ref().take(acknowledgements).last().expect("the child acknowledged nothing");
+    let last_sum = sums.by_ref().take(acknowledgements).last().expect("the child acknowledged nothing");
     child.0.kill().unwrap();
-    sums.last().unwrap_or(seen)
+    sums.last().unwrap_or(last_sum)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

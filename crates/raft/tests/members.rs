@@ -18,7 +18,7 @@ async fn snapshot_may_exceed_default_message_size() {
         group.commit(TallyCommand::Add(1)).await;
     }
     let status = group
-        .wait_for_status(&leader, "has purged its log", |now| now.purged > Some(model::Revision(20)))
+        .wait_for_status(&leader, "has purged its log", |status| status.purged > Some(model::Revision(20)))
         .await;
     assert!(status.snapshot >= status.purged);
 
@@ -28,8 +28,9 @@ async fn snapshot_may_exceed_default_message_size() {
     let revision = group.commit(TallyCommand::Add(40)).await;
     let state = group.wait_for_convergence(revision).await;
     assert_eq!((state.sum, state.notes.len()), (100, 6));
-    let status =
-        group.wait_for_status(&id("b"), "is a learner", |now| now.learners.contains_key(&id("b"))).await;
+    let status = group
+        .wait_for_status(&id("b"), "is a learner", |status| status.learners.contains_key(&id("b")))
+        .await;
     assert_eq!(status.role, Role::Learner);
     assert!(status.purged.is_some(), "learner should receive a snapshot");
 
@@ -53,7 +54,7 @@ async fn snapshot_may_exceed_maximum_message_size() {
     for _ in 0..24 {
         group.commit(TallyCommand::Add(1)).await;
     }
-    let purged = |now: &raft::RaftStatus| now.purged > Some(model::Revision(60));
+    let purged = |status: &raft::RaftStatus| status.purged > Some(model::Revision(60));
     group.wait_for_status(&leader, "has purged its log", purged).await;
     group.start("b").await;
     let address = group.host("b").address;
@@ -68,30 +69,31 @@ async fn group_keeps_working_after_voter_replacement() {
     let mut group = Group::bootstrapped(["a", "b", "c"]).await;
     group.commit(TallyCommand::Add(1)).await;
     let leader = group.leader().await;
-    let gone = group.hosts.keys().find(|name| **name != leader).unwrap().clone();
+    let removed = group.hosts.keys().find(|name| **name != leader).unwrap().clone();
     let mut voters = ids(["a", "b", "c", "d"]);
-    voters.remove(&gone);
+    voters.remove(&removed);
 
     let node = group.hosts[&leader].node.clone();
     let refused = node.set_voters(voters.clone(), CALL_TIMEOUT).await.unwrap_err();
     assert_eq!(refused, ChangeError::NotMembers { nodes: ids(["d"]) });
     assert_eq!(node.set_voters(ids([]), CALL_TIMEOUT).await, Err(ChangeError::NoVoters));
     assert_eq!(
-        node.remove_learner(gone.clone(), CALL_TIMEOUT).await,
-        Err(ChangeError::IsVoter { node: gone.clone() })
+        node.remove_learner(removed.clone(), CALL_TIMEOUT).await,
+        Err(ChangeError::IsVoter { node: removed.clone() })
     );
 
     group.start("d").await;
     node.add_learner(id("d"), group.host("d").address, CALL_TIMEOUT).await.unwrap();
     node.set_voters(voters.clone(), CALL_TIMEOUT).await.unwrap();
-    let settled = |now: &raft::RaftStatus| !now.changing && now.voters.keys().eq(voters.iter());
+    let settled = |status: &raft::RaftStatus| !status.changing && status.voters.keys().eq(voters.iter());
     group.wait_for_status(&leader, "has the new voters", settled).await;
 
-    group.kill(&gone).await;
+    group.kill(&removed).await;
     let revision = group.commit(TallyCommand::Add(10)).await;
     assert_eq!(group.wait_for_convergence(revision).await.sum, 11);
-    let status = group.wait_for_status(&id("d"), "votes", |now| now.voters.contains_key(&id("d"))).await;
-    assert_eq!(status.address(&gone), None);
+    let status =
+        group.wait_for_status(&id("d"), "votes", |status| status.voters.contains_key(&id("d"))).await;
+    assert_eq!(status.address(&removed), None);
 
     // Cut off an old voter, so that the quorum depends on the new one.
     let leader = group.leader().await;
@@ -112,7 +114,9 @@ async fn lagging_learner_is_removable_but_not_promoted() {
     assert_eq!(node.status().borrow().voters.len(), 1);
     node.remove_learner(id("ghost"), CALL_TIMEOUT).await.unwrap();
     group
-        .wait_for_status(&leader, "has forgotten the learner", |now| now.learners.is_empty() && !now.changing)
+        .wait_for_status(&leader, "has forgotten the learner", |status| {
+            status.learners.is_empty() && !status.changing
+        })
         .await;
 }
 
@@ -121,7 +125,8 @@ async fn leadership_is_handed_over_on_request() {
     let group = Group::bootstrapped(["a", "b", "c"]).await;
     group.commit(TallyCommand::Add(1)).await;
     let old = group.leader().await;
-    let has_contact = |now: &raft::RaftStatus| now.peers.values().all(|peer| peer.last_contact.is_some());
+    let has_contact =
+        |status: &raft::RaftStatus| status.peers.values().all(|peer| peer.last_contact.is_some());
     group.wait_for_status(&old, "has contact with all peers", has_contact).await;
     let new = group.hosts[&old].node.transfer_leadership(CALL_TIMEOUT).await.unwrap();
     assert_ne!(new, old);
@@ -153,7 +158,8 @@ async fn shutdown_transfers_leadership_and_unlocks_file() {
     let revision = group.commit(TallyCommand::Add(1)).await;
     group.wait_for_convergence(revision).await;
     let old = group.leader().await;
-    let has_contact = |now: &raft::RaftStatus| now.peers.values().all(|peer| peer.last_contact.is_some());
+    let has_contact =
+        |status: &raft::RaftStatus| status.peers.values().all(|peer| peer.last_contact.is_some());
     group.wait_for_status(&old, "has contact with all peers", has_contact).await;
 
     let node = group.hosts[&old].node.clone();
@@ -161,7 +167,9 @@ async fn shutdown_transfers_leadership_and_unlocks_file() {
     let successor = node.status().borrow().leader.clone();
     assert!(successor.is_some_and(|successor| successor != old), "shutdown should transfer leadership");
     group
-        .wait_for_status(&old, "has stopped", |now| now.role == Role::Stopped && now.failure.is_none())
+        .wait_for_status(&old, "has stopped", |status| {
+            status.role == Role::Stopped && status.failure.is_none()
+        })
         .await;
     let refused = node.propose(TallyCommand::Add(1), CALL_TIMEOUT).await.unwrap_err();
     assert!(matches!(refused, ProposeError::Stopped { .. }));
@@ -178,12 +186,12 @@ async fn shutdown_transfers_leadership_and_unlocks_file() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn add_learner_updates_existing_member_address() {
     let mut group = Group::new();
-    let plain = |group: &Group, name: &str| {
+    let direct_options = |group: &Group, name: &str| {
         let options = group.options(name);
         Options { dial: raft::plaintext(), ..options }
     };
     for name in ["a", "b", "c"] {
-        let options = plain(&group, name);
+        let options = direct_options(&group, name);
         group.start_with(options).await;
     }
     let members = group.hosts.iter().map(|(node, host)| (node.clone(), host.address)).collect();
@@ -194,15 +202,16 @@ async fn add_learner_updates_existing_member_address() {
 
     let before = group.hosts[&moved].address;
     group.kill(&moved).await;
-    let options = plain(&group, moved.as_str());
+    let options = direct_options(&group, moved.as_str());
     group.start_with(options).await;
     let after = group.hosts[&moved].address;
     assert_ne!(before, after);
     group.hosts[&leader].node.add_learner(moved.clone(), after, CALL_TIMEOUT).await.unwrap();
     let revision = group.commit(TallyCommand::Add(10)).await;
     assert_eq!(group.wait_for_convergence(revision).await.sum, 11);
-    let status =
-        group.wait_for_status(&moved, "knows its address", |now| now.address(&moved) == Some(after)).await;
+    let status = group
+        .wait_for_status(&moved, "knows its address", |status| status.address(&moved) == Some(after))
+        .await;
     assert!(status.voters.contains_key(&moved), "moved node should remain a voter");
 }
 

@@ -76,8 +76,8 @@ async fn log_is_not_replicated_to_other_cluster() {
     assert_eq!(foreign.node.state().borrow().applied, 0);
 }
 
-const NEWER: &str = r#"{"leader_id":{"term":9,"node_id":"x"},"committed":true}"#;
-const OLDER: &str = r#"{"leader_id":{"term":0,"node_id":"x"},"committed":true}"#;
+const NEWER_VOTE: &str = r#"{"leader_id":{"term":9,"node_id":"x"},"committed":true}"#;
+const OLDER_VOTE: &str = r#"{"leader_id":{"term":0,"node_id":"x"},"committed":true}"#;
 
 /// A request with one part of an 8-byte snapshot.
 fn part(vote: &str, offset: u64, state: &[u8]) -> PeerRequest {
@@ -100,18 +100,18 @@ async fn snapshot_parts_check_vote_size_and_checksum() {
     group.bootstrap(["a"]).await;
     let revision = group.commit(TallyCommand::Add(7)).await;
 
-    let deposed = send_part(&group, part(OLDER, 0, b"half")).await;
+    let deposed = send_part(&group, part(OLDER_VOTE, 0, b"half")).await;
     assert!(deposed.contains(r#""held_bytes":0"#) && deposed.contains(r#""node_id":"a""#), "{deposed}");
-    let huge = String::from_utf8(part(NEWER, 0, b"half").payload).unwrap();
+    let huge = String::from_utf8(part(NEWER_VOTE, 0, b"half").payload).unwrap();
     let huge = huge.replace(r#""state_bytes":8"#, r#""state_bytes":99999999999"#).into_bytes();
-    let status = refusal(&group, PeerRequest { payload: huge, ..part(NEWER, 0, b"half") }).await;
+    let status = refusal(&group, PeerRequest { payload: huge, ..part(NEWER_VOTE, 0, b"half") }).await;
     assert!(status.message().contains("larger than any"), "{status}");
-    assert!(send_part(&group, part(NEWER, 0, b"half")).await.contains(r#""held_bytes":4"#));
-    let status = refusal(&group, part(NEWER, 4, b"and more")).await;
+    assert!(send_part(&group, part(NEWER_VOTE, 0, b"half")).await.contains(r#""held_bytes":4"#));
+    let status = refusal(&group, part(NEWER_VOTE, 4, b"and more")).await;
     assert!(status.message().contains("than the 8 bytes"), "{status}");
     // An abandoned transfer expires.
     let deadline = tokio::time::Instant::now() + WAIT_TIMEOUT;
-    while !send_part(&group, part(NEWER, 4, b"")).await.contains(r#""held_bytes":0"#) {
+    while !send_part(&group, part(NEWER_VOTE, 4, b"")).await.contains(r#""held_bytes":0"#) {
         assert!(
             tokio::time::Instant::now() < deadline,
             "deadline has elapsed: the first half is still there"
@@ -119,14 +119,15 @@ async fn snapshot_parts_check_vote_size_and_checksum() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 
-    send_part(&group, part(NEWER, 0, b"half")).await;
-    let whole = r#"{"vote":VOTE,"meta":{"last_log_id":null,"last_membership":{"log_id":null,"membership":{"configs":[],"nodes":{}}}},
+    send_part(&group, part(NEWER_VOTE, 0, b"half")).await;
+    let template = r#"{"vote":VOTE,"meta":{"last_log_id":null,"last_membership":{"log_id":null,"membership":{"configs":[],"nodes":{}}}},
         "before_bytes":4,"state_bytes":8,"state_checksum":"0123456789abcdef"}"#;
-    let payload = whole.replace("VOTE", NEWER).into_bytes();
-    let end = PeerRequest { kind: "snapshot".to_owned(), payload, state: b"half".to_vec(), ..request() };
-    let status = refusal(&group, end.clone()).await;
+    let payload = template.replace("VOTE", NEWER_VOTE).into_bytes();
+    let last_part =
+        PeerRequest { kind: "snapshot".to_owned(), payload, state: b"half".to_vec(), ..request() };
+    let status = refusal(&group, last_part.clone()).await;
     assert!(status.message().contains("not as it was sent: 8 bytes with checksum"), "{status}");
-    let status = refusal(&group, end).await;
+    let status = refusal(&group, last_part).await;
     assert!(status.message().contains("are not here"), "{status}");
     assert_eq!(group.wait_for_convergence(revision).await.sum, 7, "snapshot should not be installed");
     group.commit(TallyCommand::Add(1)).await;

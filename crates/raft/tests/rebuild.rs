@@ -23,29 +23,30 @@ async fn lost_group(compaction: Compaction) -> (Group, NodeId, Revision) {
 }
 
 /// Opens the group rebuilt from `survivor`, and checks that it works.
-async fn rebuild_and_check(mut group: Group, survivor: NodeId, revision: Revision) {
+async fn assert_rebuild_works(mut group: Group, survivor: NodeId, revision: Revision) {
     let old = group.cluster.clone();
     let dir = group.dir(survivor.as_str());
     let salvaged = raft::salvage::<Tally>(&dir, &survivor, &old).unwrap().unwrap();
     assert_eq!((salvaged.machine.sum, salvaged.machine.applied), (1830, 60));
-    assert!(revision <= salvaged.held.revision, "{:?}", salvaged.held);
+    assert!(revision <= salvaged.position.revision, "{:?}", salvaged.position);
 
     group.cluster = "green".parse().unwrap();
     let name = format!("{survivor}-green");
     let fresh = group.dir(&name);
-    let later = Revision(1_000_000);
+    let first_revision = Revision(1_000_000);
     let address = "127.0.0.1:9".parse().unwrap();
     for _ in 0..2 {
         // Run it twice, as after an interrupted attempt.
-        raft::found(&fresh, &survivor, address, &group.cluster, later, &salvaged.machine).unwrap();
+        raft::create_group(&fresh, &survivor, address, &group.cluster, first_revision, &salvaged.machine)
+            .unwrap();
     }
     let options = raft::Options { dir: fresh, ..group.options(survivor.as_str()) };
     group.start_with(options).await;
     assert_eq!(group.leader().await, survivor, "sole voter should be the leader");
     let revision = group.commit(TallyCommand::Add(1)).await;
-    assert!(later < revision, "{revision} is not after what was used before");
+    assert!(first_revision < revision, "{revision} should exceed all earlier revisions");
     assert_eq!(group.wait_for_convergence(revision).await.sum, 1831);
-    assert_eq!(group.hosts[&survivor].node.held().unwrap().revision, revision);
+    assert_eq!(group.hosts[&survivor].node.log_position().unwrap().revision, revision);
 
     // A new node joins, and receives the whole state.
     group.start("d").await;
@@ -70,13 +71,13 @@ async fn rebuild_and_check(mut group: Group, survivor: NodeId, revision: Revisio
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn group_is_rebuilt_from_one_log() {
     let (group, survivor, revision) = lost_group(Compaction::default()).await;
-    rebuild_and_check(group, survivor, revision).await;
+    assert_rebuild_works(group, survivor, revision).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn group_is_rebuilt_from_compacted_log() {
     let (group, survivor, revision) = lost_group(Compaction { every: 20, keep: 5 }).await;
-    rebuild_and_check(group, survivor, revision).await;
+    assert_rebuild_works(group, survivor, revision).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -85,17 +86,17 @@ async fn salvage_includes_uncommitted_entries() {
     group.commit(TallyCommand::Add(1)).await;
     let leader = group.leader().await;
     let others: Vec<NodeId> = group.hosts.keys().filter(|name| **name != leader).cloned().collect();
-    let low = others[0].clone();
-    let high = others[1].clone();
-    group.kill(&low).await;
-    group.network.cut(&high);
+    let killed = others[0].clone();
+    let partitioned = others[1].clone();
+    group.kill(&killed).await;
+    group.network.cut(&partitioned);
     // The entry reaches only the leader's log, so the leader cannot know whether it was replicated.
     let node = group.hosts[&leader].node.clone();
-    let before = node.held();
+    let before = node.log_position();
     let proposal = tokio::spawn(async move { node.propose(TallyCommand::Add(10), WAIT_TIMEOUT).await });
     let node = group.hosts[&leader].node.clone();
-    crate::common::wait_for(node.status(), "the entry is written", |now| {
-        now.last_log > before.map(|held| held.revision)
+    crate::common::wait_for(node.status(), "the entry is written", |status| {
+        status.last_log > before.map(|position| position.revision)
     })
     .await;
     proposal.abort();
@@ -103,9 +104,11 @@ async fn salvage_includes_uncommitted_entries() {
     let salvaged =
         raft::salvage::<Tally>(&group.dir(leader.as_str()), &leader, &group.cluster).unwrap().unwrap();
     assert_eq!(salvaged.machine.sum, 11);
-    group.kill(&high).await;
-    let behind = raft::salvage::<Tally>(&group.dir(high.as_str()), &high, &group.cluster).unwrap().unwrap();
-    assert!(behind.held < salvaged.held, "{:?} {:?}", behind.held, salvaged.held);
+    group.kill(&partitioned).await;
+    let behind = raft::salvage::<Tally>(&group.dir(partitioned.as_str()), &partitioned, &group.cluster)
+        .unwrap()
+        .unwrap();
+    assert!(behind.position < salvaged.position, "{:?} {:?}", behind.position, salvaged.position);
 }
 
 #[tokio::test]

@@ -110,7 +110,7 @@ pub(crate) fn check_can_run_as(account: &Account) -> Result<(), AccountError> {
 
 /// Describes the first component of `path` whose mode bits deny `account` execute permission, if any.
 #[must_use]
-pub fn barrier(account: &Account, path: &Path) -> Option<String> {
+pub fn access_problem(account: &Account, path: &Path) -> Option<String> {
     if account.uid == 0 {
         return None;
     }
@@ -128,9 +128,13 @@ pub fn barrier(account: &Account, path: &Path) -> Option<String> {
         };
         let mode = metadata.permissions().mode() & 0o7777;
         (mode & bits == 0).then(|| {
-            let (user, uid, gid) = (&account.user, account.uid, account.gid);
-            let (verb, ancestor) = (if metadata.is_dir() { "enter" } else { "run" }, ancestor.display());
-            let (owner, group) = (metadata.uid(), metadata.gid());
+            let user = &account.user;
+            let uid = account.uid;
+            let gid = account.gid;
+            let verb = if metadata.is_dir() { "enter" } else { "run" };
+            let ancestor = ancestor.display();
+            let owner = metadata.uid();
+            let group = metadata.gid();
             format!("user {user} ({uid}:{gid}) may not {verb} {ancestor}, which has mode {mode:o} and belongs to {owner}:{group}")
         })
     })
@@ -186,15 +190,18 @@ mod tests {
         let other = Account { user: "www".to_owned(), uid: 3_999_999_999, gid: 3_999_999_999 };
         set(dir.path(), 0o711);
         set(&program, 0o644);
-        let found = barrier(&other, &program).unwrap();
+        let problem = access_problem(&other, &program).unwrap();
         let path = fs::canonicalize(&program).unwrap();
-        assert!(found.contains(&format!("may not run {}, which has mode 644", path.display())), "{found}");
+        assert!(
+            problem.contains(&format!("may not run {}, which has mode 644", path.display())),
+            "{problem}"
+        );
         set(&program, 0o755);
-        assert_eq!(barrier(&other, &program), None);
+        assert_eq!(access_problem(&other, &program), None);
         set(dir.path(), 0o700);
-        let found = barrier(&other, &program).unwrap();
-        assert!(found.contains("may not enter") && found.contains("mode 700"), "{found}");
+        let problem = access_problem(&other, &program).unwrap();
+        assert!(problem.contains("may not enter") && problem.contains("mode 700"), "{problem}");
         let owner = Account { user: "me".to_owned(), uid: geteuid().as_raw(), gid: 1 };
-        assert_eq!(barrier(&owner, &program), None);
+        assert_eq!(access_problem(&owner, &program), None);
     }
 }

@@ -61,7 +61,7 @@ pub enum CgroupError {
     Missing,
     /// All controllers are bound to cgroup v1.
     #[error("cgroup v2 at {mount} has no controllers: they are bound to cgroup v1", mount = mount.display())]
-    Bare { mount: PathBuf },
+    NoControllers { mount: PathBuf },
     #[error("the agent's cgroup {path} is not delegated to it; {ADVICE}", path = path.display())]
     NotDelegated {
         /// The agent's cgroup, relative to the mount point.
@@ -80,7 +80,7 @@ fn read(path: &str) -> Result<String, CgroupError> {
     fs::read_to_string(path).map_err(io_error("read", Path::new(path)))
 }
 
-/// The directory of this process's cgroup, if a keeper created it for a service.
+/// The directory of the cgroup of process `pid`, if a keeper created that cgroup for a service.
 pub(crate) fn of_service(pid: u32) -> Option<PathBuf> {
     let listed = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
     let path = listed.lines().find_map(|line| line.strip_prefix("0::/"))?;
@@ -97,10 +97,11 @@ impl Delegation {
     /// # Errors
     /// No usable cgroup is delegated.
     pub fn find() -> Result<Self, CgroupError> {
-        let (mounts, own) = (read(MOUNTS)?, read("/proc/self/cgroup")?);
+        let mounts = read(MOUNTS)?;
+        let own = read("/proc/self/cgroup")?;
         let mount = mount(&mounts).ok_or(CgroupError::Missing)?;
         let path = own.lines().find_map(|line| line.strip_prefix("0::")).ok_or(CgroupError::Missing)?;
-        Self::at(&mount, Path::new(path))
+        Self::from_own_cgroup(&mount, Path::new(path))
     }
 
     /// Predicts the agent's cgroup from outside the agent. Returns the cgroup of `deployinator-services.service` if it
@@ -109,20 +110,20 @@ impl Delegation {
     /// # Errors
     /// As [`Self::find`].
     pub fn find_for_agent() -> Result<Self, CgroupError> {
-        let of_unit = mount(&read(MOUNTS)?).and_then(|mount| Self::of_services_unit(&mount));
-        of_unit.map_or_else(Self::find, Ok)
+        let from_unit = mount(&read(MOUNTS)?).and_then(|mount| Self::of_services_unit(&mount));
+        from_unit.map_or_else(Self::find, Ok)
     }
 
-    /// Does not check write access: the caller may have fewer rights than the agent.
+    /// The cgroup of [`SERVICES_UNIT`]. Does not check write access: the caller may have fewer rights than the agent.
     fn of_services_unit(mount: &Path) -> Option<Self> {
         let base = mount.join(SERVICES_UNIT);
         let controllers = controllers(&base).ok().filter(|found| !found.is_empty())?;
         base.join(SUBGROUP).is_dir().then_some(Self { base, controllers })
     }
 
-    fn at(mount: &Path, own: &Path) -> Result<Self, CgroupError> {
+    fn from_own_cgroup(mount: &Path, own: &Path) -> Result<Self, CgroupError> {
         if controllers(mount)?.is_empty() {
-            return Err(CgroupError::Bare { mount: mount.to_owned() });
+            return Err(CgroupError::NoControllers { mount: mount.to_owned() });
         }
         let inside = own.strip_prefix("/").unwrap_or(own);
         let not_delegated = || CgroupError::NotDelegated { path: own.to_owned() };
@@ -157,42 +158,45 @@ impl Delegation {
     /// `cgroup.subtree_control` cannot be written.
     pub fn enable(&self) -> Result<(), CgroupError> {
         let file = self.base.join("cgroup.subtree_control");
-        let words: Vec<String> = self.controllers.iter().map(|controller| format!("+{controller}")).collect();
-        fs::write(&file, words.join(" ")).map_err(io_error("write", &file))
+        let entries: Vec<String> =
+            self.controllers.iter().map(|controller| format!("+{controller}")).collect();
+        fs::write(&file, entries.join(" ")).map_err(io_error("write", &file))
     }
 }
 
 /// Returns the limits that can be enforced, and a warning about the others.
 #[must_use]
-pub fn enforceable(limits: &Limits, found: Result<&Delegation, &CgroupError>) -> (Limits, Option<String>) {
-    let (mut kept, mut lost, mut why) = (*limits, Vec::new(), BTreeSet::new());
+pub fn enforceable(limits: &Limits, lookup: Result<&Delegation, &CgroupError>) -> (Limits, Option<String>) {
+    let mut enforced = *limits;
+    let mut unenforced = Vec::new();
+    let mut why = BTreeSet::new();
     let mut drop_without = |name: &'static str, controller, value: &mut Option<u64>| {
-        let missing = match found {
+        let missing = match lookup {
             Ok(delegation) if delegation.controllers.contains(&controller) => return,
             Ok(_) => format!("there is no {controller} controller"),
             Err(error) => error.to_string(),
         };
         if value.take().is_some() {
-            lost.push(format!("limits.{name}"));
+            unenforced.push(format!("limits.{name}"));
             why.insert(missing);
         }
     };
-    drop_without("memory_bytes", Controller::Memory, &mut kept.memory_bytes);
-    drop_without("cpu_weight", Controller::Cpu, &mut kept.cpu_weight);
-    if lost.is_empty() {
-        return (kept, None);
+    drop_without("memory_bytes", Controller::Memory, &mut enforced.memory_bytes);
+    drop_without("cpu_weight", Controller::Cpu, &mut enforced.cpu_weight);
+    if unenforced.is_empty() {
+        return (enforced, None);
     }
-    let verb = if lost.len() == 1 { "is" } else { "are" };
+    let verb = if unenforced.len() == 1 { "is" } else { "are" };
     let why: Vec<String> = why.into_iter().collect();
-    (kept, Some(format!("{} {verb} not enforced: {}", lost.join(" and "), why.join("; "))))
+    (enforced, Some(format!("{} {verb} not enforced: {}", unenforced.join(" and "), why.join("; "))))
 }
 
 /// Finds the cgroup v2 mount point in `mountinfo`.
 fn mount(mounts: &str) -> Option<PathBuf> {
     mounts.lines().find_map(|line| {
-        let (place, kind) = line.split_once(" - ")?;
-        let at = place.split(' ').nth(4)?;
-        (kind.split(' ').next()? == "cgroup2").then(|| PathBuf::from(at))
+        let (fields, kind) = line.split_once(" - ")?;
+        let mount_point = fields.split(' ').nth(4)?;
+        (kind.split(' ').next()? == "cgroup2").then(|| PathBuf::from(mount_point))
     })
 }
 

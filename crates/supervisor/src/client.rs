@@ -38,7 +38,7 @@ pub struct Options {
     /// The command that starts a keeper, including the directory argument.
     pub keeper_command: Vec<OsString>,
     /// A fallback executable, run with the same arguments if the one in `keeper_command` is missing.
-    pub otherwise: Option<PathBuf>,
+    pub fallback: Option<PathBuf>,
     /// The executable that `keeper_command` ultimately runs. A keeper that runs a different file, even one from the
     /// same path, is replaced at the next start of its service. `None` disables this check.
     pub program: Option<PathBuf>,
@@ -185,11 +185,11 @@ impl Supervisor for KeeperClient {
     async fn changed(&self, seen: u64) -> Result<Observation, SupervisorError> {
         let request = Request::Changed { seen, wait: LONG_POLL_TIMEOUT };
         loop {
-            let now = self
+            let observation = self
                 .send_and_observe("wait for a change", &request, LONG_POLL_TIMEOUT + REQUEST_TIMEOUT)
                 .await?;
-            if now.change > seen {
-                return Ok(now);
+            if observation.change_count > seen {
+                return Ok(observation);
             }
         }
     }
@@ -201,8 +201,9 @@ impl Supervisor for KeeperClient {
         self.start_result("start", reply, FaultKind::Transient)
     }
 
-    async fn keep_running(&self, fence: Fence, keep: bool) -> Result<Observation, SupervisorError> {
-        self.send_and_observe("keep running", &Request::KeepRunning { fence, keep }, REQUEST_TIMEOUT).await
+    async fn keep_running(&self, fence: Fence, auto_restart: bool) -> Result<Observation, SupervisorError> {
+        self.send_and_observe("keep running", &Request::KeepRunning { fence, auto_restart }, REQUEST_TIMEOUT)
+            .await
     }
 
     async fn stop(&self, fence: Fence, grace: Duration) -> Result<Observation, SupervisorError> {
@@ -222,7 +223,7 @@ impl Supervisor for KeeperClient {
     }
 
     async fn migrate(&self, launch: &Launch) -> Result<Observation, SupervisorError> {
-        if !launch.manner.is_plain() {
+        if !launch.options.is_plain() {
             self.replace_keeper().await;
         }
         let reply = self.send_start("migrate", &Request::migrate(launch)).await?;

@@ -9,8 +9,8 @@
 //!
 //! With [`Container::scratch`], the program is process 1 of the inner namespace, as with Docker. Otherwise a reaper is.
 //!
-//! The program's variables reach init under a prefix, and runc only as data. So `LD_PRELOAD` and the like cannot affect a
-//! process that is root.
+//! The program's environment variables are passed to init with a prefix on their names, and to runc only in its JSON
+//! configuration. So `LD_PRELOAD` and the like cannot affect those two processes, which run as root.
 
 mod bundle;
 mod configuration;
@@ -54,11 +54,11 @@ const REPORT_VARIABLE: &str = "DEPLOYINATOR_CONTAINER_REPORT";
 const VARIABLE_PREFIX: &str = "CONTAINER_";
 /// The agent reads these from the environment of a service's main process.
 const VISIBLE_VARIABLES: [&str; 3] = ["PORT", "DEPLOYINATOR_SERVICE", "DEPLOYINATOR_RELEASE"];
-/// Below the agent's timeout for a call to the keeper.
+/// How long to wait for init to report the outcome of a start. Must not exceed the agent's timeout for a keeper call.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How init runs its program. Unknown fields are ignored, because an agent may start a newer program file.
-/// Those of [`Container`] are refused.
+/// How init runs its program. Unknown fields are ignored, because an agent may start a newer executable as init.
+/// Unknown fields inside [`Container`] are an error.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Spec {
     pub container: Container,
@@ -66,9 +66,9 @@ pub struct Spec {
     pub mode: Mode,
     /// The signal after which init waits for all processes, rather than only for the program.
     pub stop_signal: StopSignal,
-    /// Whether init passes signals on. Otherwise their sender addresses every process.
+    /// Whether init forwards signals to the program. If not, the keeper signals every process itself.
     pub forwards_signals: bool,
-    /// Only those that are resource limits of a process count. runc would change the inherited ones.
+    /// Only the per-process limits (rlimits) are used. They are passed on because runc would change inherited ones.
     pub limits: Limits,
 }
 
@@ -149,8 +149,8 @@ impl Starting {
         let ready =
             rustix::io::retry_on_intr(|| poll(&mut [PollFd::new(&self.0, PollFlags::IN)], Some(&timeout)));
         let mut problem = String::new();
-        // If init is slow, a failure shows as the program's exit.
-        if ready == Ok(1) && self.0.read_to_string(&mut problem).is_ok_and(|bytes| 0 < bytes) {
+        // A timeout counts as success. If init fails later, that appears as an exit of the program.
+        if ready == Ok(1) && self.0.read_to_string(&mut problem).is_ok_and(|bytes| bytes > 0) {
             return Err(problem);
         }
         Ok(())

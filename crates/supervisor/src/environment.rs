@@ -46,19 +46,19 @@ pub enum EnvironmentError {
 pub fn read(files: &[EnvironmentFile]) -> Result<BTreeMap<String, String>, EnvironmentError> {
     let mut variables = BTreeMap::new();
     for EnvironmentFile { path, optional } in files {
-        let text = match text(path) {
+        let text = match read_text(path) {
             Ok(text) => text,
             Err(e) if *optional && e.kind() == io::ErrorKind::NotFound => continue,
             Err(source) => return Err(EnvironmentError::Read { path: path.clone(), source }),
         };
-        let read = parse(&text);
-        let in_line = |(line, problem)| EnvironmentError::Line { path: path.clone(), line, problem };
-        variables.extend(read.map_err(in_line)?);
+        let parsed = parse(&text);
+        let line_error = |(line, problem)| EnvironmentError::Line { path: path.clone(), line, problem };
+        variables.extend(parsed.map_err(line_error)?);
     }
     Ok(variables)
 }
 
-fn text(path: &Path) -> io::Result<String> {
+fn read_text(path: &Path) -> io::Result<String> {
     let nonblocking = i32::try_from(OFlags::NONBLOCK.bits()).unwrap_or_default();
     // Without `O_NONBLOCK`, opening a FIFO would block the keeper until a writer appears.
     let file = OpenOptions::new().read(true).custom_flags(nonblocking).open(path)?;
@@ -150,7 +150,7 @@ impl<'a> Reader<'a> {
                 Ok(value)
             }
             _ => {
-                let (value, has_comment) = self.unquoted(0 < spaces);
+                let (value, has_comment) = self.unquoted(spaces > 0);
                 if has_comment {
                     self.trailing_comments.push((line, name.to_owned()));
                 }
@@ -163,7 +163,8 @@ impl<'a> Reader<'a> {
     /// Also returns whether a `#` follows whitespace.
     fn unquoted(&mut self, mut follows_space: bool) -> (String, bool) {
         let mut value = String::new();
-        let (mut trimmed_len, mut has_comment) = (0, false);
+        let mut trimmed_len = 0;
+        let mut has_comment = false;
         while let Some(c) = self.next() {
             has_comment |= follows_space && c == '#';
             follows_space = c.is_whitespace();
@@ -239,8 +240,8 @@ fn check_name(name: &str) -> Result<(), String> {
         );
     }
     if ["PORT", "NOTIFY_SOCKET"].contains(&name) || name.starts_with("DEPLOYINATOR_") {
-        let instead = if name == "PORT" { ", and set the service's `port` instead" } else { "" };
-        return Err(format!("{name} is set by Deployinator itself; remove the line{instead}"));
+        let hint = if name == "PORT" { ", and set the service's `port` instead" } else { "" };
+        return Err(format!("{name} is set by Deployinator itself; remove the line{hint}"));
     }
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! A minimal init for containers: it reaps orphans, forwards signals and keeps the agent running.
 //!
-//! When PID 1 exits, the kernel kills every other process. With the agent as PID 1, services could not outlive it (P8).
+//! When PID 1 exits, the kernel kills every other process. With the agent as PID 1, services could not outlive it.
 
 use std::{
     ffi::OsString,
@@ -36,7 +36,7 @@ pub fn run(program: &Path, arguments: &[OsString]) -> io::Result<u8> {
         log("must run as PID 1; make it the container's entry point, or use `deployinatord run`");
         return Ok(EXIT_USAGE);
     }
-    if !fs::read_link("/proc/self").is_ok_and(|own| own == Path::new("1")) {
+    if !fs::read_link("/proc/self").is_ok_and(|target| target == Path::new("1")) {
         log("/proc is missing or belongs to another PID namespace; run `mount -t proc proc /proc` first");
         return Ok(EXIT_USAGE);
     }
@@ -123,13 +123,13 @@ fn spawn(program: &Path, arguments: &[OsString]) -> io::Result<Pid> {
 
 /// Reaps every child that has exited. Returns the agent's status if it is one of them.
 fn reap(agent: Option<Pid>) -> Option<ExitStatus> {
-    let mut found = None;
+    let mut agent_status = None;
     while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
         if Some(pid) == agent {
-            found = Some(ExitStatus::from_raw(status.as_raw()));
+            agent_status = Some(ExitStatus::from_raw(status.as_raw()));
         }
     }
-    found
+    agent_status
 }
 
 fn send(agent: Pid, signal: Signal) {

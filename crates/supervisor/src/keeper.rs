@@ -3,7 +3,7 @@
 //! Guarantees: each directory has at most one keeper. A program's fence is persisted before the program starts, except
 //! for rescues and automatic restarts. The service keeps running if the keeper dies; SIGTERM stops only the keeper.
 //!
-//! Out of scope: lasting threads, and configuration files. All input comes from requests or from the record.
+//! Out of scope: long-lived threads, and configuration files. All input comes from requests or from the record.
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions, Permissions},
@@ -67,7 +67,7 @@ pub enum KeeperError {
         source: io::Error,
     },
     #[error("another supervisor has locked {path}", path = path.display())]
-    Held { path: PathBuf },
+    Locked { path: PathBuf },
     #[error("read the previous supervisor's record")]
     Record(#[from] RecordError),
     #[error("adopt the previous supervisor's processes")]
@@ -82,10 +82,10 @@ pub enum KeeperError {
 /// Call this first, in a dedicated process: it starts a new session, closes inherited descriptors and reaps all children.
 pub fn run(dir: &Path) -> Result<(), KeeperError> {
     inheritance::detach().map_err(KeeperError::Detach)?;
-    let unusable = |source| KeeperError::Directory { path: dir.to_owned(), source };
-    let dir = std::path::absolute(dir).map_err(unusable)?;
-    DirBuilder::new().recursive(true).mode(0o700).create(&dir).map_err(unusable)?;
-    fs::set_permissions(&dir, Permissions::from_mode(0o700)).map_err(unusable)?;
+    let dir_error = |source| KeeperError::Directory { path: dir.to_owned(), source };
+    let dir = std::path::absolute(dir).map_err(dir_error)?;
+    DirBuilder::new().recursive(true).mode(0o700).create(&dir).map_err(dir_error)?;
+    fs::set_permissions(&dir, Permissions::from_mode(0o700)).map_err(dir_error)?;
     let lock = lock_dir(&dir)?;
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(KeeperError::Events)?;
@@ -95,9 +95,9 @@ pub fn run(dir: &Path) -> Result<(), KeeperError> {
 /// Takes the exclusive lock on the directory.
 fn lock_dir(dir: &Path) -> Result<File, KeeperError> {
     let path = dir.join(socket::LOCK);
-    let unusable = |source| KeeperError::Directory { path: path.clone(), source };
+    let dir_error = |source| KeeperError::Directory { path: path.clone(), source };
     let file = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&path);
-    let file = file.map_err(unusable)?;
+    let file = file.map_err(dir_error)?;
     let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {
         match file.try_lock() {
@@ -106,14 +106,14 @@ fn lock_dir(dir: &Path) -> Result<File, KeeperError> {
             Err(fs::TryLockError::WouldBlock) if Instant::now() < deadline && !is_listening(dir) => {
                 std::thread::sleep(Duration::from_millis(20));
             }
-            Err(fs::TryLockError::WouldBlock) => return Err(KeeperError::Held { path: dir.to_owned() }),
-            Err(fs::TryLockError::Error(source)) => return Err(unusable(source)),
+            Err(fs::TryLockError::WouldBlock) => return Err(KeeperError::Locked { path: dir.to_owned() }),
+            Err(fs::TryLockError::Error(source)) => return Err(dir_error(source)),
         }
     }
 }
 
 fn is_listening(dir: &Path) -> bool {
-    SocketPath::new(dir).and_then(|reach| UnixStream::connect(reach.path())).is_ok()
+    SocketPath::new(dir).and_then(|socket_path| UnixStream::connect(socket_path.path())).is_ok()
 }
 
 /// The event loop. Handles one event at a time.
@@ -124,8 +124,8 @@ async fn event_loop(dir: &Path, lock: &File) -> Result<(), KeeperError> {
     let (events, mut event_queue) = mpsc::channel(64);
     let clients = ClientCount::default();
     let mut keeper = Keeper::open(dir, events.clone(), clients.clone()).await?;
-    let unusable = |source| KeeperError::Directory { path: dir.join(socket::NAME), source };
-    let (mut control_socket, listener) = ControlSocket::open(dir, lock).map_err(unusable)?;
+    let dir_error = |source| KeeperError::Directory { path: dir.join(socket::NAME), source };
+    let (mut control_socket, listener) = ControlSocket::open(dir, lock).map_err(dir_error)?;
     keeper.watch_removal(&control_socket.path());
     let handler = Handler::new(events, keeper.watch(), keeper.log_limit());
     let mut server_task = tokio::spawn(server::serve(listener, handler.clone(), clients.clone()));
@@ -176,10 +176,7 @@ async fn event_loop(dir: &Path, lock: &File) -> Result<(), KeeperError> {
 }
 
 /// Registers a file descriptor with the runtime.
-#[expect(
-    deprecated,
-    reason = "its successor is unsafe for the sake of other types; an OwnedFd keeps to what it asks"
-)]
+#[expect(deprecated, reason = "the replacement is unsafe; an OwnedFd already meets its safety requirements")]
 pub(crate) fn watch_fd(fd: OwnedFd, interest: Interest) -> io::Result<AsyncFd<OwnedFd>> {
     AsyncFd::with_interest(fd, interest)
 }

@@ -9,7 +9,7 @@
 //!
 //! Each operator command (see [`runs`]) has its own keeper, which starts the program in the same way.
 //!
-//! A program of an image runs in a [`container`], below an init process of ours.
+//! A program from an image runs in a [`container`], under Deployinator's own init process.
 //!
 //! The [`guard`] outlives the agent too. It activates a system release, and rolls it back on failure.
 //!
@@ -41,7 +41,7 @@
 //!
 //! Keepers keep running across agent upgrades, so `Observe` and `Stop` must work with every older keeper. Bump the
 //! protocol version only if an older keeper would misread one of these, and then support both versions. For any other
-//! incompatible change, add a new request such as `StartInManner`, which older keepers reject as unknown. A keeper with
+//! incompatible change, add a request such as `StartWithOptions`, which older keepers reject as unknown. A keeper with
 //! an outdated executable is replaced at the next start of its service.
 
 pub mod account;

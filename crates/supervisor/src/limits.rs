@@ -42,7 +42,7 @@ pub fn obstacle(limits: &Limits, account: Option<&Account>) -> Option<String> {
     }
     let requested =
         inherited(limits).chain(limits.processes.map(|value| ("processes", Resource::Nproc, value)));
-    let too_much = requested.filter_map(|(name, resource, value)| {
+    let excessive = requested.filter_map(|(name, resource, value)| {
         let max = getrlimit(resource).maximum.filter(|max| *max < value)?;
         Some(format!("limits.{name} = {value} is more than the {max} that the agent itself is allowed; raise its own limit"))
     });
@@ -50,7 +50,7 @@ pub fn obstacle(limits: &Limits, account: Option<&Account>) -> Option<String> {
     let other_user = other_user.map(|_| {
         "limits.processes of another user cannot be set by an agent that lacks CAP_SYS_RESOURCE".to_owned()
     });
-    too_much.chain(other_user).next()
+    excessive.chain(other_user).next()
 }
 
 /// Whether this process may raise hard limits, and set the limits of other users' processes.
@@ -101,7 +101,7 @@ pub(crate) fn apply_to_child(limits: &Limits, child: u32, cgroup_limits_pids: bo
         match prlimit(child, resource, Rlimit { current: Some(value), maximum: Some(value) }) {
             // Another user's process keeps its inherited hard limit.
             Err(rustix::io::Errno::PERM) => {}
-            done => drop(done?),
+            result => drop(result?),
         }
     }
     Ok(())

@@ -136,8 +136,8 @@ impl LogFile {
     }
 }
 
-fn logs_dir(keeper: &Path) -> PathBuf {
-    keeper.join("logs")
+fn logs_dir(keeper_dir: &Path) -> PathBuf {
+    keeper_dir.join("logs")
 }
 
 /// Lists the log files, oldest first. A missing directory counts as empty.
@@ -162,8 +162,8 @@ pub(crate) struct Logs {
 }
 
 impl Logs {
-    pub(crate) fn open(keeper: &Path) -> io::Result<Self> {
-        let dir = logs_dir(keeper);
+    pub(crate) fn open(keeper_dir: &Path) -> io::Result<Self> {
+        let dir = logs_dir(keeper_dir);
         DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
         Ok(Self { dir })
     }
@@ -197,10 +197,10 @@ impl Logs {
         })?;
         retry(&file.path, || label_file.write_all_at(&label, 0))?;
         self.release_log_space(writer)?;
-        let open =
+        let log =
             retry(&file.path, || OpenOptions::new().append(true).create(true).mode(0o600).open(&file.path))?;
         self.prune(writer)?;
-        Ok(open)
+        Ok(log)
     }
 
     /// Opens the log of the program's latest run.
@@ -216,9 +216,10 @@ impl Logs {
     /// Whether `release` differs from the first one started under `fence`, which means that the host has reverted.
     fn is_restored(&self, fence: Fence, release: &ReleaseId) -> io::Result<bool> {
         let files = files(&self.dir)?;
-        let same = files.iter().rev().find(|file| file.writer == Writer::Service && file.fence == fence);
-        // The latest label is enough, so this works after older logs have been pruned.
-        Ok(same.and_then(LogFile::label).is_some_and(|last| last.restored != (last.release != *release)))
+        let latest = files.iter().rev().find(|file| file.writer == Writer::Service && file.fence == fence);
+        // A fence has at most two releases, so `restored` flips whenever the release changes. The latest label is
+        // therefore enough, even after older logs have been pruned.
+        Ok(latest.and_then(LogFile::label).is_some_and(|last| last.restored != (last.release != *release)))
     }
 
     /// Preallocates disk space for the program's latest log.
@@ -267,7 +268,7 @@ impl Logs {
                 break;
             }
         }
-        Ok(text(&bytes, limit))
+        Ok(decode_tail(&bytes, limit))
     }
 
     /// Trims every file to at most `limit_bytes`. Returns their total size.
@@ -287,7 +288,7 @@ fn read_tail(path: &Path, limit: usize) -> io::Result<Vec<u8>> {
 }
 
 /// Decodes a tail. If it exceeds `limit`, the result starts at the first complete line, if there is one.
-fn text(bytes: &[u8], limit: usize) -> String {
+fn decode_tail(bytes: &[u8], limit: usize) -> String {
     let from = if bytes.len() <= limit {
         0
     } else {

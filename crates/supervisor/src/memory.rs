@@ -6,7 +6,7 @@ use std::{fs, path::Path};
 
 use crate::{cgroup, processes};
 
-/// The bytes that the instance with this main process uses, with all its other processes. `None` if it has exited.
+/// The memory in bytes of all processes of the instance whose main process is `pid`. `None` if that has exited.
 ///
 /// Without a cgroup, the kernel walks the page tables, which blocks for some milliseconds per gigabyte.
 #[must_use]

@@ -69,8 +69,14 @@ fn parse(pid: u32, line: &str) -> Option<(Stat, bool)> {
     let (_, rest) = line.rsplit_once(')')?;
     let fields: Vec<&str> = rest.split_ascii_whitespace().collect();
     let number = |at: usize| fields.get(at)?.parse::<u64>().ok();
-    let small = |at: usize| number(at).and_then(|n| u32::try_from(n).ok());
-    let stat = Stat { pid, parent: small(1)?, group: small(2)?, session: small(3)?, started: number(19)? };
+    let number_u32 = |at: usize| number(at).and_then(|n| u32::try_from(n).ok());
+    let stat = Stat {
+        pid,
+        parent: number_u32(1)?,
+        group: number_u32(2)?,
+        session: number_u32(3)?,
+        started: number(19)?,
+    };
     // `Z` describes only the main thread, which may exit before the others.
     Some((stat, matches!(*fields.first()?, "Z" | "X" | "x") && number(17)? <= 1))
 }
@@ -103,7 +109,8 @@ pub(crate) fn descendants() -> io::Result<Vec<Stat>> {
     if !Path::new("/proc/thread-self/children").exists() {
         return all();
     }
-    let (mut found, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut found = Vec::new();
+    let mut seen = BTreeSet::new();
     for _ in 0..PASSES_LIMIT {
         // Repeat, because the children of a process that exits during the scan are reparented to this one.
         let mut next = children(std::process::id())?;
@@ -137,11 +144,12 @@ pub(crate) fn children(pid: u32) -> io::Result<Vec<u32>> {
 pub fn instance_processes(pid: u32) -> Option<BTreeSet<u32>> {
     let main = stat(pid).ok()??;
     let mut pending = vec![pid];
-    // The keeper leads the session. After its death, the parent's other children are unrelated.
+    // Look for orphans only if the parent is the keeper, which leads the session. If the keeper has died, the new
+    // parent's other children are unrelated.
     if main.parent == main.session {
         let siblings = children(main.parent).unwrap_or_default();
         let siblings = siblings.into_iter().filter_map(|pid| stat(pid).ok()?);
-        // Another group in the keeper's session is a migration.
+        // Skip other process groups in the keeper's session, because they belong to a migration.
         let orphans = siblings.filter(|other| other.group == main.group || other.session != main.session);
         pending.extend(orphans.map(|orphan| orphan.pid));
     }
@@ -172,8 +180,8 @@ pub(crate) fn is_alive(identity: Identity) -> io::Result<bool> {
 pub(crate) fn ticks() -> u64 {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
     let per_second = rustix::param::clock_ticks_per_second();
-    let whole = now.tv_sec.cast_unsigned() * per_second;
-    whole + now.tv_nsec.cast_unsigned() * per_second / 1_000_000_000
+    let seconds_ticks = now.tv_sec.cast_unsigned() * per_second;
+    seconds_ticks + now.tv_nsec.cast_unsigned() * per_second / 1_000_000_000
 }
 
 /// A process group leader, with the environment that identifies its orphans.
@@ -191,22 +199,22 @@ pub(crate) fn members(
     other: Option<GroupLeader<'_>>,
     keeper: u32,
 ) -> Vec<Stat> {
-    let mut own = group(processes, leader.identity);
-    let theirs = other.map(|other| {
-        let mut theirs = group(processes, other.identity);
-        add_descendants(processes, &mut theirs);
-        theirs
+    let mut pids = group(processes, leader.identity);
+    let other_pids = other.map(|other| {
+        let mut other_pids = group(processes, other.identity);
+        add_descendants(processes, &mut other_pids);
+        other_pids
     });
     for orphan in processes.iter().filter(|stat| stat.parent == keeper) {
-        if theirs.as_ref().is_some_and(|theirs| theirs.contains(&orphan.pid)) {
+        if other_pids.as_ref().is_some_and(|other_pids| other_pids.contains(&orphan.pid)) {
             continue;
         }
         if other.is_none_or(|other| has_environment_of(orphan.pid, leader, other)) {
-            own.insert(orphan.pid);
+            pids.insert(orphan.pid);
         }
     }
-    add_descendants(processes, &mut own);
-    processes.iter().filter(|stat| own.contains(&stat.pid)).copied().collect()
+    add_descendants(processes, &mut pids);
+    processes.iter().filter(|stat| pids.contains(&stat.pid)).copied().collect()
 }
 
 /// The group that `leader` leads.
@@ -262,11 +270,11 @@ pub(crate) fn belongs(
 /// Whether an orphan has `leader`'s environment. If it also has `other`'s, the larger environment wins.
 fn has_environment_of(pid: u32, leader: GroupLeader<'_>, other: GroupLeader<'_>) -> bool {
     let Ok(bytes) = fs::read(format!("/proc/{pid}/environ")) else { return false };
-    let carried: BTreeSet<&[u8]> = bytes.split(|&byte| byte == 0).collect();
-    let carries = |leader: GroupLeader<'_>| {
-        leader.environment.iter().all(|(key, value)| carried.contains(format!("{key}={value}").as_bytes()))
+    let environ: BTreeSet<&[u8]> = bytes.split(|&byte| byte == 0).collect();
+    let has_variables = |leader: GroupLeader<'_>| {
+        leader.environment.iter().all(|(key, value)| environ.contains(format!("{key}={value}").as_bytes()))
     };
-    carries(leader) && (!carries(other) || leader.environment.len() > other.environment.len())
+    has_variables(leader) && (!has_variables(other) || leader.environment.len() > other.environment.len())
 }
 
 /// Finds a group leader in `session`, other than `known`, that started at or after `since`. This recovers a process
@@ -277,18 +285,18 @@ pub(crate) fn find_started(
     since: u64,
     known: Option<Identity>,
 ) -> Option<Identity> {
-    let fits = |stat: &&Stat| {
+    let is_match = |stat: &&Stat| {
         stat.session == session
             && stat.group == stat.pid
             && stat.pid != session
             && stat.started >= since
             && Some(stat.identity()) != known
     };
-    processes.iter().find(fits).map(Stat::identity)
+    processes.iter().find(is_match).map(Stat::identity)
 }
 
 /// Signals the process, unless it has exited or its pid has been reused.
-pub(crate) fn signal(identity: Identity, what: Signal) -> io::Result<()> {
+pub(crate) fn signal(identity: Identity, signo: Signal) -> io::Result<()> {
     let Some(pid) = Pid::from_raw(identity.pid.cast_signed()) else { return Ok(()) };
     let fd = match rustix::process::pidfd_open(pid, PidfdFlags::empty()) {
         Ok(fd) => fd,
@@ -299,22 +307,22 @@ pub(crate) fn signal(identity: Identity, what: Signal) -> io::Result<()> {
     if !is_alive(identity)? {
         return Ok(());
     }
-    match rustix::process::pidfd_send_signal(&fd, what) {
+    match rustix::process::pidfd_send_signal(&fd, signo) {
         Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),
         Err(e) => Err(e.into()),
     }
 }
 
 /// Signals each member once. `leader`'s process group is signalled as a whole, so that a concurrent fork cannot escape.
-pub(crate) fn signal_all(members: &[Stat], leader: Identity, what: Signal) -> io::Result<()> {
+pub(crate) fn signal_all(members: &[Stat], leader: Identity, signo: Signal) -> io::Result<()> {
     let in_group = |stat: &Stat| stat.group == leader.pid && stat.session == leader.session;
     if let Some(group) = Pid::from_raw(leader.pid.cast_signed()).filter(|_| members.iter().any(in_group)) {
-        match rustix::process::kill_process_group(group, what) {
+        match rustix::process::kill_process_group(group, signo) {
             Ok(()) | Err(rustix::io::Errno::SRCH) => (),
             Err(e) => return Err(e.into()),
         }
     }
-    members.iter().filter(|stat| !in_group(stat)).try_for_each(|stat| signal(stat.identity(), what))
+    members.iter().filter(|stat| !in_group(stat)).try_for_each(|stat| signal(stat.identity(), signo))
 }
 
 #[cfg(test)]

@@ -36,7 +36,11 @@ pub(crate) enum Welcome {
     /// The version is supported.
     Ready { version: u32, pid: u32, program: PathBuf },
     /// The keeper does not speak the client's version.
-    Refused { offered: u32, spoken: u32 },
+    Refused {
+        offered: u32,
+        #[serde(rename = "spoken")]
+        supported: u32,
+    },
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -51,7 +55,8 @@ pub(crate) enum Request {
     Start(Box<Launch>),
     KeepRunning {
         fence: Fence,
-        keep: bool,
+        #[serde(rename = "keep")]
+        auto_restart: bool,
     },
     Stop {
         fence: Fence,
@@ -63,9 +68,11 @@ pub(crate) enum Request {
     Rescue(Box<Launch>),
     Migrate(Box<Launch>),
     /// `Start` with exec options. It is a separate request so that an older keeper rejects it instead of ignoring them.
-    StartInManner(Box<Launch>),
-    /// `Migrate` with exec options; see `StartInManner`.
-    MigrateInManner(Box<Launch>),
+    #[serde(rename = "start_in_manner")]
+    StartWithOptions(Box<Launch>),
+    /// `Migrate` with exec options; see `StartWithOptions`.
+    #[serde(rename = "migrate_in_manner")]
+    MigrateWithOptions(Box<Launch>),
     StopMigration {
         fence: Fence,
         grace: Duration,
@@ -110,20 +117,21 @@ pub(crate) enum Reply {
     },
 }
 
-/// The value of `attempted` in the fault for an unknown request.
+/// The value of `attempted` in the fault for a request that the keeper cannot parse. Clients compare it with the replies
+/// of older keepers, so the text must not change.
 pub(crate) const PARSE_REQUEST: &str = "understand the request";
 
 impl Request {
     /// The request that starts `bin/serve`, chosen so that an older keeper cannot silently ignore exec options.
     pub(crate) fn start(launch: &Launch) -> Self {
         let launch = Box::new(launch.clone());
-        if launch.manner.is_plain() { Self::Start(launch) } else { Self::StartInManner(launch) }
+        if launch.options.is_plain() { Self::Start(launch) } else { Self::StartWithOptions(launch) }
     }
 
     /// Like [`Self::start`], for `bin/migrate`.
     pub(crate) fn migrate(launch: &Launch) -> Self {
         let launch = Box::new(launch.clone());
-        if launch.manner.is_plain() { Self::Migrate(launch) } else { Self::MigrateInManner(launch) }
+        if launch.options.is_plain() { Self::Migrate(launch) } else { Self::MigrateWithOptions(launch) }
     }
 }
 

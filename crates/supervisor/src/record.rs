@@ -28,7 +28,8 @@ pub(crate) struct Record {
     /// The boot id for which the recorded pids are valid.
     pub(crate) boot: String,
     /// Incremented on each change.
-    pub(crate) change: u64,
+    #[serde(rename = "change")]
+    pub(crate) change_count: u64,
     /// The number of starts so far, used to number log files.
     pub(crate) attempts: u64,
     /// Newest fence of the service.
@@ -52,7 +53,8 @@ pub(crate) struct Run {
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Stage {
     /// About to exec. The next keeper uses the session and the time to find the process, if it was started.
-    Begun {
+    #[serde(rename = "begun")]
+    Spawning {
         session: u32,
         ticks: u64,
     },
@@ -64,11 +66,13 @@ pub(crate) enum Stage {
 pub(crate) struct Service {
     pub(crate) run: Run,
     /// Whether to restart the service after an unexpected exit.
-    pub(crate) keep: bool,
+    #[serde(rename = "keep")]
+    pub(crate) auto_restart: bool,
     pub(crate) restarts: u32,
     /// The state reported through `sd_notify` since the last start.
     #[serde(default)]
-    pub(crate) said: NotifyState,
+    #[serde(rename = "said")]
+    pub(crate) notify: NotifyState,
     /// Details about the last exit.
     #[serde(default)]
     pub(crate) note: Option<String>,
@@ -89,12 +93,13 @@ pub(crate) struct NotifyState {
     pub(crate) socket: Option<String>,
     /// Messages may have been lost while no keeper was running.
     #[serde(default)]
-    pub(crate) unheard: bool,
+    #[serde(rename = "unheard")]
+    pub(crate) readiness_unknown: bool,
 }
 
 impl Default for NotifyState {
     fn default() -> Self {
-        Self { ready: true, status: None, socket: None, unheard: false }
+        Self { ready: true, status: None, socket: None, readiness_unknown: false }
     }
 }
 
@@ -130,7 +135,7 @@ impl Record {
     pub(crate) fn new(boot: String) -> Self {
         Self {
             boot,
-            change: 0,
+            change_count: 0,
             attempts: 0,
             fence: None,
             migration_fence: None,
@@ -141,7 +146,7 @@ impl Record {
 
     fn is_plain(&self) -> bool {
         let service = self.service.iter().map(|service| &service.run);
-        service.chain(&self.migrations).all(|run| run.launch.manner.is_plain())
+        service.chain(&self.migrations).all(|run| run.launch.options.is_plain())
     }
 
     /// Appends a migration, replacing any earlier one of the same release.
@@ -199,8 +204,8 @@ impl RecordFile {
 fn parse(text: &[u8]) -> Result<Record, String> {
     let text = std::str::from_utf8(text).map_err(|_| "is not text")?;
     let (header, body) = text.split_once('\n').ok_or("has no header line")?;
-    let words: Vec<&str> = header.split(' ').collect();
-    let [MAGIC, version, sum] = words[..] else { return Err("has an invalid header".to_owned()) };
+    let fields: Vec<&str> = header.split(' ').collect();
+    let [MAGIC, version, sum] = fields[..] else { return Err("has an invalid header".to_owned()) };
     if ![PLAIN_VERSION, VERSION].iter().any(|known| version == known.to_string()) {
         return Err(format!("has version {version}, but this supervisor reads version {VERSION}"));
     }

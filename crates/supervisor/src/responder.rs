@@ -4,7 +4,7 @@
 //! the only way to infer where the balancer sends traffic. [`run`] is the process's entry point. The agent uses
 //! [`ResponderClient`], which implements [`ports::Balancer`].
 //!
-//! The agent cannot answer the checks itself, because restarting it would take the host out of service (P8). Nor can a
+//! The agent cannot answer the checks itself, because restarting it would take the host out of service. Nor can a
 //! keeper, because each instance has its own keeper while most balancers check a single port.
 //!
 //! The agent binds the listening socket and passes it as standard input, so it detects a port conflict immediately. The
@@ -24,7 +24,7 @@ mod process;
 mod protocol;
 mod proxy_header;
 mod rejections;
-mod silences;
+mod silent_sources;
 mod state;
 
 pub use self::{

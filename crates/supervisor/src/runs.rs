@@ -60,8 +60,9 @@ pub struct Request {
     pub open_files: Option<u64>,
 }
 
+/// The metadata of a run, fixed when it starts.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct About {
+pub struct RunInfo {
     /// The release that the command runs in.
     pub release: ReleaseId,
     /// The program and its arguments, as the operator entered them.
@@ -72,7 +73,7 @@ pub struct About {
     pub began_ms: u64,
     /// Whether the command keeps running after its caller disconnects.
     pub detached: bool,
-    /// The version of the secrets that it has.
+    /// The version of the secrets that the command was given.
     #[serde(default)]
     pub secrets: Option<model::Fence>,
     /// The grant, if the run is a job.
@@ -85,7 +86,7 @@ pub struct About {
 /// A run's current state.
 #[derive(Debug, Clone)]
 pub struct Status {
-    pub about: About,
+    pub about: RunInfo,
     /// `None` while the command is running.
     pub exit: Option<Exit>,
     /// An operator or a lost connection interrupted the command.
@@ -100,11 +101,12 @@ pub struct Status {
 /// Agents of other releases read this file, so new fields need defaults.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Record {
-    about: About,
+    about: RunInfo,
     boot: String,
     /// The keeper's process, or the agent's until the keeper has started.
     pub(crate) keeper: Identity,
     pub(crate) process: Option<Identity>,
+    /// The error message, if the command could not be started.
     pub(crate) not_started: Option<String>,
     pub(crate) exit: Option<Exit>,
     pub(crate) stopped: bool,

@@ -13,9 +13,10 @@ pub(crate) struct Suggestion {
     pub(crate) commands: Vec<String>,
 }
 
-/// Extracts a hold's remedies. Its text can quote a program's output, so only declared remedies become commands.
+/// Extracts the commands from a hold's advice. The advice can quote a program's untrusted output, so only commands that
+/// the hold declares as remedies, or that have a known form, are offered for copying.
 pub(crate) fn remedies(hold: &Hold, service: &str) -> Vec<Suggestion> {
-    // Older agents may declare no remedies. Their advice quotes no output.
+    // Older agents may declare no remedies. Their advice never quotes output, so all of its commands are trusted.
     let is_undeclared = hold.needs_person.is_none() && hold.remedies.is_empty();
     split(&format!("It waits until {}", hold.ends_when), |command| {
         is_undeclared
@@ -27,7 +28,7 @@ pub(crate) fn remedies(hold: &Hold, service: &str) -> Vec<Suggestion> {
     })
 }
 
-/// A push is no declared remedy, because it needs a release.
+/// Whether this is a `push` command. It is never a declared remedy, because the user must supply the release.
 fn is_push(command: &str) -> bool {
     let services = command.strip_prefix("deployinator push RELEASE --service ");
     services
@@ -37,7 +38,8 @@ fn is_push(command: &str) -> bool {
 /// Splits advice at the backquoted commands that `is_trusted` accepts.
 pub(crate) fn split(advice: &str, is_trusted: impl Fn(&str) -> bool) -> Vec<Suggestion> {
     let tidy = |parts: &[&str]| parts.join("`").trim_start_matches([';', ',', '.']).trim().to_owned();
-    let (mut suggestions, mut text) = (Vec::new(), Vec::new());
+    let mut suggestions = Vec::new();
+    let mut text = Vec::new();
     for part in advice.split('`') {
         if part.starts_with("deployinator ") && is_trusted(part) {
             suggestions.push(Suggestion { text: tidy(&text), commands: alternatives(part) });

@@ -46,7 +46,7 @@ impl Guard {
                  From another machine, use a tunnel with the same port: ssh -L {port}:127.0.0.1:{port} HOST"
             ));
         };
-        // The file that opens the browser counts as another site, so top-level navigation must pass.
+        // The browser is opened through a local file, which counts as another site. So allow top-level navigation.
         let is_navigation =
             header("sec-fetch-mode") == Some("navigate") && header("sec-fetch-dest") == Some("document");
         let is_other_site = !matches!(header("sec-fetch-site"), None | Some("same-origin" | "none"));

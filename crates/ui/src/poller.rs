@@ -27,24 +27,24 @@ const MAX_WAIT: Duration = Duration::from_secs(3);
 /// How long fetching events and histories may delay a snapshot. The next poll resumes where this one stopped.
 const DETAILS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Enough for several rollouts to 1,000 hosts.
-const EVENTS_KEPT: usize = 50_000;
+const MAX_EVENTS: usize = 50_000;
 
 pub(crate) struct Poller {
     snapshot: watch::Sender<Arc<Snapshot>>,
-    wanted: Notify,
+    poll_requested: Notify,
 }
 
 impl Poller {
     pub(crate) fn new(status: StatusResponse) -> Self {
         let snapshot = Snapshot { status, status_at_ms: now_ms(), ..Snapshot::default() };
-        Self { snapshot: watch::Sender::new(Arc::new(snapshot)), wanted: Notify::new() }
+        Self { snapshot: watch::Sender::new(Arc::new(snapshot)), poll_requested: Notify::new() }
     }
 
     pub(crate) async fn latest(&self) -> Arc<Snapshot> {
-        self.wanted.notify_one();
+        self.poll_requested.notify_one();
         let mut snapshots = self.snapshot.subscribe();
         let age_ms = now_ms().abs_diff(snapshots.borrow_and_update().polled_at_ms);
-        if MAX_AGE_MS < age_ms {
+        if age_ms > MAX_AGE_MS {
             // A hung poll soon times out, and the next request then shows its error.
             let _ = timeout(MAX_WAIT, snapshots.changed()).await;
         }
@@ -60,7 +60,7 @@ impl Poller {
             snapshot.polled_at_ms = now_ms();
             self.snapshot.send_replace(Arc::new(snapshot.clone()));
             sleep(POLL_INTERVAL).await;
-            let _ = timeout(IDLE_INTERVAL, self.wanted.notified()).await;
+            let _ = timeout(IDLE_INTERVAL, self.poll_requested.notified()).await;
         }
     }
 }
@@ -91,23 +91,23 @@ async fn poll(client: &Client, snapshot: &mut Snapshot) {
         let events = read_events(client, snapshot).await;
         read_histories(client, snapshot).await.and(events)
     };
-    let read = timeout(DETAILS_TIMEOUT, details).await;
-    snapshot.details_error = read.unwrap_or_else(|_| Err("the agents answer slowly".into())).err();
+    let result = timeout(DETAILS_TIMEOUT, details).await;
+    snapshot.details_error = result.unwrap_or_else(|_| Err("the agents answer slowly".into())).err();
 }
 
 async fn read_events(client: &Client, snapshot: &mut Snapshot) -> Result<(), String> {
-    let kept = &mut snapshot.events;
-    let mut events = client.events(None, kept.back().and_then(|event| event.cursor), false);
+    let buffer = &mut snapshot.events;
+    let mut events = client.events(None, buffer.back().and_then(|event| event.cursor), false);
     while let Some(step) = events.next().await.map_err(|error| error.to_string())? {
         match step {
-            Step::Item(Item::Event(event)) => kept.push_back(Arc::new(event)),
-            // A timeline across a gap would show steps as longer than they were.
-            Step::Item(Item::Gap(_)) => kept.clear(),
+            Step::Item(Item::Event(event)) => buffer.push_back(Arc::new(event)),
+            // Events were missed. Drop the earlier ones, or a timeline would show steps as longer than they were.
+            Step::Item(Item::Gap(_)) => buffer.clear(),
             Step::Lost(_) => (),
-            Step::Waiting(waits) => return Err(waits.reason),
+            Step::Waiting(wait) => return Err(wait.reason),
         }
-        if EVENTS_KEPT < kept.len() {
-            kept.pop_front();
+        if buffer.len() > MAX_EVENTS {
+            buffer.pop_front();
         }
     }
     Ok(())
@@ -116,7 +116,7 @@ async fn read_events(client: &Client, snapshot: &mut Snapshot) -> Result<(), Str
 async fn read_histories(client: &Client, snapshot: &mut Snapshot) -> Result<(), String> {
     for service in snapshot.status.with_system() {
         let version = snapshot.history_version(service);
-        if snapshot.histories.get(&service.service).is_some_and(|known| known.version == version) {
+        if snapshot.histories.get(&service.service).is_some_and(|cached| cached.version == version) {
             continue;
         }
         let name = service.service.parse::<model::ServiceName>().map_err(|error| error.to_string())?;

@@ -30,7 +30,7 @@ pub struct Server {
     guard: Guard,
 }
 
-struct Site {
+struct App {
     guard: Guard,
     poller: Poller,
     instance: String,
@@ -61,26 +61,26 @@ impl Server {
         status: StatusResponse,
         fleet_options: Vec<String>,
     ) -> Infallible {
-        let site = Arc::new(Site {
+        let app = Arc::new(App {
             guard: self.guard,
             poller: Poller::new(status),
             instance: guard::secret(),
             fleet_options,
         });
         tokio::select! {
-            never = site.poller.run(client) => never,
-            never = accept(&self.listener, &site) => never,
+            never = app.poller.run(client) => never,
+            never = accept(&self.listener, &app) => never,
         }
     }
 }
 
-async fn accept(listener: &TcpListener, site: &Arc<Site>) -> Infallible {
+async fn accept(listener: &TcpListener, app: &Arc<App>) -> Infallible {
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
             Some(_) = connections.join_next() => (),
             accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS => match accepted {
-                Ok((stream, _)) => drop(connections.spawn(Arc::clone(site).serve_connection(stream))),
+                Ok((stream, _)) => drop(connections.spawn(Arc::clone(app).serve_connection(stream))),
                 // An aborted connection or a lack of file descriptors is temporary.
                 Err(_) => sleep(ACCEPT_RETRY).await,
             },
@@ -88,10 +88,10 @@ async fn accept(listener: &TcpListener, site: &Arc<Site>) -> Infallible {
     }
 }
 
-impl Site {
+impl App {
     async fn serve_connection(self: Arc<Self>, stream: TcpStream) {
-        let site = &*self;
-        let service = service_fn(|request| async move { Ok::<_, Infallible>(site.respond(request).await) });
+        let app = &*self;
+        let service = service_fn(|request| async move { Ok::<_, Infallible>(app.respond(request).await) });
         let mut builder = http1::Builder::new();
         builder.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
         // The page reports a broken connection itself.

@@ -80,6 +80,6 @@ impl Snapshot {
     pub(crate) fn current_rollout<'a>(&'a self, service: &'a ServiceStatus) -> Option<&'a Rollout> {
         let rollouts = self.rollouts(service);
         let latest = service.active.as_ref().or(rollouts.first().copied())?;
-        Some(rollouts.into_iter().find(|it| it.id == latest.followed().0).unwrap_or(latest))
+        Some(rollouts.into_iter().find(|it| it.id == latest.watched_id().0).unwrap_or(latest))
     }
 }

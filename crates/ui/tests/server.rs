@@ -48,11 +48,11 @@ impl Fixture {
     }
 }
 
-fn code(response: &str) -> &str {
+fn status_code(response: &str) -> &str {
     response.split(' ').nth(1).unwrap()
 }
 
-/// The text of each command that has a button.
+/// The shell commands that the page offers with a copy button.
 fn commands(page: &str) -> Vec<String> {
     let markup =
         page.split("<div class=\"command\">").skip(1).map(|rest| rest.split_once("<button").unwrap().0);
@@ -85,11 +85,11 @@ async fn with_fixture(test: impl AsyncFnOnce(&Fixture)) {
 #[tokio::test]
 async fn requests_require_the_current_token() {
     with_fixture(async |fixture| {
-        assert_eq!((code(&fixture.get("", &[]).await), fixture.root.len()), ("200", 34));
+        assert_eq!((status_code(&fixture.get("", &[]).await), fixture.root.len()), ("200", 34));
         let other: http::Uri = Server::bind(0).await.unwrap().url().parse().unwrap();
         for path in ["/", "//", "/page.css", "/services/web", &fixture.root[..32], other.path()] {
             let response = fixture.send(&format!("GET {path}"), &fixture.host, &[]).await;
-            assert_eq!(code(&response), "403", "{path}");
+            assert_eq!(status_code(&response), "403", "{path}");
             assert!(!response.contains(&fixture.root[1..33]));
         }
     })
@@ -99,7 +99,7 @@ async fn requests_require_the_current_token() {
 #[tokio::test]
 async fn server_listens_only_on_loopback() {
     with_fixture(async |fixture| {
-        // This would fail if the server had the port on all addresses.
+        // Binding the same port on another address would fail if the server listened on all addresses.
         std::net::TcpListener::bind(fixture.host.replace("127.0.0.1", "127.0.0.2")).unwrap();
     })
     .await;
@@ -109,17 +109,17 @@ async fn server_listens_only_on_loopback() {
 async fn foreign_host_header_is_refused_despite_token() {
     with_fixture(async |fixture| {
         let request = format!("GET {}", fixture.root);
-        let named = |name| fixture.host.replace("127.0.0.1", name);
-        assert_eq!(code(&fixture.send(&request, &named("localhost"), &[]).await), "200");
+        let with_hostname = |name| fixture.host.replace("127.0.0.1", name);
+        assert_eq!(status_code(&fixture.send(&request, &with_hostname("localhost"), &[]).await), "200");
         for host in [
-            named("other.example"),
-            named("localhost.example"),
+            with_hostname("other.example"),
+            with_hostname("localhost.example"),
             "127.0.0.1:1".into(),
             "localhost".into(),
             String::new(),
         ] {
             let response = fixture.send(&request, &host, &[]).await;
-            assert!(code(&response) == "403" && response.contains("ssh -L"), "{host}: {response}");
+            assert!(status_code(&response) == "403" && response.contains("ssh -L"), "{host}: {response}");
         }
     })
     .await;
@@ -130,10 +130,10 @@ async fn other_sites_may_only_navigate_to_the_page() {
     with_fixture(async |fixture| {
         let cross = "Sec-Fetch-Site: cross-site";
         let navigate = "Sec-Fetch-Mode: navigate";
-        let own = format!("Origin: http://{}", fixture.host);
+        let same_origin = format!("Origin: http://{}", fixture.host);
         for (headers, expected) in [
             (&["Sec-Fetch-Site: same-origin"][..], "200"),
-            (&[own.as_str()], "200"),
+            (&[same_origin.as_str()], "200"),
             (&[cross, navigate, "Sec-Fetch-Dest: document"], "200"),
             (&[cross, navigate, "Sec-Fetch-Dest: iframe"], "403"),
             (&[cross], "403"),
@@ -141,7 +141,7 @@ async fn other_sites_may_only_navigate_to_the_page() {
             (&["Origin: http://other.example"], "403"),
             (&["Origin: null"], "403"),
         ] {
-            assert_eq!(code(&fixture.get("", headers).await), expected, "{headers:?}");
+            assert_eq!(status_code(&fixture.get("", headers).await), expected, "{headers:?}");
         }
     })
     .await;
@@ -152,7 +152,7 @@ async fn only_get_is_allowed() {
     with_fixture(async |fixture| {
         for method in ["POST", "PUT", "DELETE", "OPTIONS"] {
             assert_eq!(
-                code(&fixture.send(&format!("{method} {}", fixture.root), &fixture.host, &[]).await),
+                status_code(&fixture.send(&format!("{method} {}", fixture.root), &fixture.host, &[]).await),
                 "405"
             );
         }
@@ -171,7 +171,7 @@ async fn every_response_forbids_frames_referrers_and_foreign_content() {
             ("../Cargo.toml", "404"),
         ] {
             let response = fixture.get(path, &[]).await;
-            assert_eq!(code(&response), expected, "{path}");
+            assert_eq!(status_code(&response), expected, "{path}");
             for rule in ["default-src 'none'", "frame-ancestors 'none'", "no-referrer", "nosniff", "no-store"]
             {
                 assert!(response.contains(rule), "{path} lacks {rule}");
@@ -272,7 +272,7 @@ async fn many_tabs_share_one_poll() {
         for _ in 0..100 {
             fixture.get("", &[]).await;
         }
-        assert!(fixture.agent.script().followed.len() as u64 <= 1 + started.elapsed().as_secs());
+        assert!(fixture.agent.script().events_requests.len() as u64 <= 1 + started.elapsed().as_secs());
     })
     .await;
 }

@@ -16,21 +16,22 @@ pub(crate) enum UserdataRunner {
 
 #[derive(Debug, Clone)]
 pub(crate) struct FirstBoot {
-    pub(crate) by: UserdataRunner,
+    pub(crate) runner: UserdataRunner,
     /// The bytes that EC2 would serve.
     pub(crate) userdata: Vec<u8>,
 }
 
 /// The settings of Debian's EC2 image. To save time, it skips network setup and most SSH host keys.
-const CLOUD: &str = r#"datasource_list: [Ec2]
+const CLOUD_INIT_CONFIG: &str = r#"datasource_list: [Ec2]
 datasource: {Ec2: {metadata_urls: ["http://169.254.169.254"], strict_id: false}}
 network: {config: disabled}
 ssh_genkeytypes: [ed25519]
 "#;
 /// The units that cloud-init's package enables, except `cloud-init-local`, which uses DHCP.
 const CLOUD_UNITS: [&str; 3] = ["cloud-init.service", "cloud-config.service", "cloud-final.service"];
-/// Runs userdata last, as root, with bash. Like some NixOS images, it does not decompress it.
-const AMAZON: &str = r#"[Unit]
+/// A unit that runs the userdata at the end of the boot, as root, with bash. Like some NixOS images, it does not
+/// decompress the userdata.
+const AMAZON_INIT_UNIT: &str = r#"[Unit]
 Description=Stand-in for NixOS's amazon-init
 After=multi-user.target
 [Service]
@@ -66,9 +67,9 @@ impl FirstBoot {
             fs::create_dir_all(disk.join(folder)).context("create a disk")?;
         }
         let mut arguments = vec![format!("--bind={}:/usr/local", disk.join("local").display())];
-        match self.by {
+        match self.runner {
             UserdataRunner::CloudInit => {
-                fs::write(disk.join("lab.cfg"), CLOUD).context("configure cloud-init")?;
+                fs::write(disk.join("lab.cfg"), CLOUD_INIT_CONFIG).context("configure cloud-init")?;
                 for unit in CLOUD_UNITS {
                     enable(unit, "cloud-init.target", Path::new("/lib/systemd/system"))?;
                 }
@@ -79,7 +80,7 @@ impl FirstBoot {
                 ));
             }
             UserdataRunner::AmazonInit => {
-                fs::write(units.join("amazon-init.service"), AMAZON).context("write a unit")?;
+                fs::write(units.join("amazon-init.service"), AMAZON_INIT_UNIT).context("write a unit")?;
                 enable("amazon-init.service", "multi-user.target", Path::new("/etc/systemd/system"))?;
                 // For `metadata = false`, the agent adds a firewall rule in the host's network namespace.
                 arguments.push("--capability=CAP_NET_ADMIN".to_owned());
@@ -89,8 +90,8 @@ impl FirstBoot {
     }
 
     /// The kernel argument that enables or disables cloud-init, overriding this machine's setting.
-    pub(super) fn cloud_init(this: Option<&Self>) -> String {
-        let wanted = this.is_some_and(|first| first.by == UserdataRunner::CloudInit);
-        format!("cloud-init={}", if wanted { "enabled" } else { "disabled" })
+    pub(super) fn cloud_init_arg(first_boot: Option<&Self>) -> String {
+        let is_enabled = first_boot.is_some_and(|first| first.runner == UserdataRunner::CloudInit);
+        format!("cloud-init={}", if is_enabled { "enabled" } else { "disabled" })
     }
 }

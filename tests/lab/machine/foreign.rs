@@ -20,15 +20,16 @@ const FOLDERS: [&str; 8] = [
     "/usr/lib/tmpfiles.d",
 ];
 /// The packages whose files in these folders a host keeps.
-const KEPT: [&str; 2] = ["systemd", "cloud-init"];
+const ALLOWED_PACKAGES: [&str; 2] = ["systemd", "cloud-init"];
 
-/// The arguments of `systemd-nspawn` that make the other files empty.
-pub(super) fn hidden() -> Result<Vec<String>> {
-    let listed = net::run(&[&["dpkg-query", "--listfiles"][..], &KEPT].concat())?;
-    let kept: BTreeSet<PathBuf> = listed.lines().filter_map(|file| fs::canonicalize(file).ok()).collect();
+/// The `systemd-nspawn` arguments that mount `/dev/null` over each file in [`FOLDERS`] that no allowed package owns.
+pub(super) fn mask_args() -> Result<Vec<String>> {
+    let listed = net::run(&[&["dpkg-query", "--listfiles"][..], &ALLOWED_PACKAGES].concat())?;
+    let allowed_files: BTreeSet<PathBuf> =
+        listed.lines().filter_map(|file| fs::canonicalize(file).ok()).collect();
     let entries = FOLDERS.iter().flat_map(|folder| fs::read_dir(folder).into_iter().flatten().flatten());
-    // A mount on a link would hide its target, which may be used for more.
+    // Skip symlinks: a mount on a symlink would hide its target, which may be needed elsewhere.
     let files = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_file()));
-    let foreign = files.map(|entry| entry.path()).filter(|file| !kept.contains(file));
+    let foreign = files.map(|entry| entry.path()).filter(|file| !allowed_files.contains(file));
     Ok(foreign.map(|file| format!("--bind-ro=/dev/null:{}", file.display())).collect())
 }

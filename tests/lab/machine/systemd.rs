@@ -21,15 +21,15 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The documented exit code of `systemd-nspawn` for a reboot.
 const REBOOT_EXIT_CODE: i32 = 133;
-/// `cargo lab` removes the cgroups whose names begin with this: they outlive all namespaces.
-const CGROUPS: &str = "LAB_CGROUPS";
+/// The variable with the prefix for cgroup names. `cargo lab` removes these cgroups, which outlive all namespaces.
+const CGROUP_PREFIX_VAR: &str = "LAB_CGROUPS";
 
 /// The states of systemd after a finished boot. Units of this machine may fail in a container, which is harmless.
 const BOOTED_STATES: [&str; 2] = ["running", "degraded"];
 /// The states during or after a boot.
 const STARTED_STATES: [&str; 3] = ["starting", "running", "degraded"];
 /// Gives systemd its own cgroup to subdivide in each hierarchy, and `systemd-nspawn` a temporary `/run/systemd`.
-const BOOT: &str = r#"set -e
+const BOOT_SCRIPT: &str = r#"set -e
 base=$1 root=$2 cgroup=$3
 shift 3
 for tree in /sys/fs/cgroup /sys/fs/cgroup/systemd /sys/fs/cgroup/unified; do
@@ -71,20 +71,21 @@ impl Machine {
         for folder in [&root, &self.units(), &self.disk.join("conf")] {
             fs::create_dir_all(folder).context("create a disk")?;
         }
-        fs::write(self.disk.join("conf/lab.conf"), self.settings()).context("configure systemd")?;
+        fs::write(self.disk.join("conf/lab.conf"), self.manager_config()).context("configure systemd")?;
         let log = File::options().create(true).append(true).open(self.log()).context("open a host's log")?;
         let mut launcher = Command::new("unshare");
-        cloud::without_own_account(&mut launcher);
-        launcher.args(["--mount", "--propagation", "private", "bash", "-c", BOOT, "boot"]);
+        cloud::clear_aws_env(&mut launcher);
+        launcher.args(["--mount", "--propagation", "private", "bash", "-c", BOOT_SCRIPT, "boot"]);
         if self.options.root.is_some() {
-            // Since version 256, systemd refuses the first version of cgroups.
+            // Since version 256, systemd refuses to boot with cgroup v1.
             launcher.env("SYSTEMD_NSPAWN_UNIFIED_HIERARCHY", "1");
         }
         launcher.arg(self.options.root.as_deref().unwrap_or(Path::new("/")));
-        launcher.arg(&root).arg(cgroup()?).args(self.container(&root, programs)?);
+        launcher.arg(&root).arg(cgroup()?).args(self.nspawn_args(&root, programs)?);
         launcher.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         let mut launcher = launcher.spawn().context("switch a host on")?;
-        // Userdata may wait for something that the lab has not done yet, and the boot with it.
+        // The boot finishes only after the userdata has run, and the userdata may wait for a later step of the scenario.
+        // So for such a host, wait only until systemd has started.
         let states = if self.options.first_boot.is_some() { &STARTED_STATES[..] } else { &BOOTED_STATES };
         match wait_for_boot(&mut launcher, states) {
             Ok(init_pid) => Ok(Running { launcher, init_pid, agent: None }),
@@ -97,11 +98,11 @@ impl Machine {
     }
 
     /// The arguments of `systemd-nspawn`. Our programs appear where a user would install them.
-    fn container(&self, root: &Path, programs: &Programs) -> Result<Vec<String>> {
+    fn nspawn_args(&self, root: &Path, programs: &Programs) -> Result<Vec<String>> {
         let name = net::namespace(self.number);
         let lab = self.disk.parent().context("missing lab directory")?;
-        let built = programs.agent.parent().context("missing binary directory")?;
-        let keeper = built.join("deployinatord-keeper");
+        let bin_dir = programs.agent.parent().context("missing binary directory")?;
+        let keeper = bin_dir.join("deployinatord-keeper");
         let fixed = [
             "--quiet",
             "--boot",
@@ -129,15 +130,15 @@ impl Machine {
             mounts.map(|(folder, target)| format!("--bind={}:{target}", self.disk.join(folder).display()));
         arguments.extend(mounts);
         if self.options.root.is_none() {
-            arguments.extend(foreign::hidden()?);
+            arguments.extend(foreign::mask_args()?);
         } else {
             // For ufw.
             arguments.push("--capability=CAP_NET_ADMIN".to_owned());
         }
-        // Releases refer to the demo service and the lab's files by path. `norbind` omits this host's root, mounted
-        // below.
+        // Releases refer to the demo service and the lab's files by path, so mount both at the same paths. `norbind`
+        // leaves out the host's own root file system, which is mounted inside the lab's directory.
         arguments.push(format!("--bind={lab}:{lab}:norbind", lab = lab.display()));
-        arguments.push(format!("--bind-ro={}", built.display()));
+        arguments.push(format!("--bind-ro={}", bin_dir.display()));
         if let Some(first_boot) = &self.options.first_boot {
             arguments.extend(first_boot.prepare(&self.disk)?);
         } else if self.options.bare {
@@ -150,28 +151,28 @@ impl Machine {
                 arguments.push(format!("--bind-ro={}:/usr/local/bin/{file}", program.display()));
             }
         }
-        arguments.push(FirstBoot::cloud_init(self.options.first_boot.as_ref()));
+        arguments.push(FirstBoot::cloud_init_arg(self.options.first_boot.as_ref()));
         // So that the lab shows what the agent logged.
         arguments.push("systemd.journald.forward_to_console=1".to_owned());
         Ok(arguments)
     }
 
-    /// All units get the environment that the lab gives to agents, and so the units themselves stay as they are.
-    fn settings(&self) -> String {
-        let named = self.options.environment.iter().map(|(name, value)| format!("{name}={value}"));
-        // Systemd reads quotes and escapes as Rust writes them.
-        let quoted: Vec<String> = named.map(|variable| format!("{variable:?}")).collect();
+    /// Sets the agent's environment as systemd's default, so that the unit files need no changes.
+    fn manager_config(&self) -> String {
+        let variables = self.options.environment.iter().map(|(name, value)| format!("{name}={value}"));
+        // `Debug` formatting produces quotes and escapes that systemd understands.
+        let quoted: Vec<String> = variables.map(|variable| format!("{variable:?}")).collect();
         format!("[Manager]\nDefaultEnvironment={}\n", quoted.join(" "))
     }
 }
 
 /// A unique cgroup name.
 pub(crate) fn cgroup() -> Result<String> {
-    let run = env::var(CGROUPS).with_context(|| {
-        format!("a host with systemd needs a cgroup that is removed later: run it with `cargo lab`, which sets {CGROUPS}")
+    let prefix = env::var(CGROUP_PREFIX_VAR).with_context(|| {
+        format!("a host with systemd needs a cgroup that is removed later: run it with `cargo lab`, which sets {CGROUP_PREFIX_VAR}")
     })?;
     let unique = fs::read_to_string("/proc/sys/kernel/random/uuid").context("generate a name")?;
-    Ok(format!("{run}-{}", unique.trim()))
+    Ok(format!("{prefix}-{}", unique.trim()))
 }
 
 /// Waits until the host's systemd is in one of these states, and returns its pid.

@@ -59,7 +59,7 @@ impl Net {
 
     /// How many frames were lost since [`Net::set_frame_loss`].
     #[expect(clippy::unused_self, reason = "`self` proves that the bridge exists")]
-    pub(crate) fn lost(&self) -> Result<u64> {
+    pub(crate) fn lost_frames(&self) -> Result<u64> {
         let rules = run(&["nft", "list chain bridge lab losses"])?;
         let counted = rules.split_once("counter packets ").and_then(|(_, rest)| rest.split(' ').next());
         counted

@@ -14,7 +14,7 @@ use demo::{
     releases::{self, Recipe},
 };
 use fakeaws::{Fault, FaultKind};
-use tests::Files;
+use tests::FileServer;
 
 use super::{POLICY, push_expecting, run_unbooted};
 use crate::{
@@ -28,15 +28,15 @@ const BUCKET: &str = "releases";
 /// Incompressible padding. It exceeds the socket buffers, so an interrupted download has received some of it.
 const NOISE_BYTES: u64 = 8 << 20;
 /// The number of interrupted downloads.
-const CUTS: usize = 2;
+const INTERRUPTIONS: usize = 2;
 
 /// Builds and packs releases, as a CI job would.
-struct Job {
+struct CiJob {
     dir: tempfile::TempDir,
     programs: Programs,
 }
 
-impl Job {
+impl CiJob {
     fn new() -> Result<Self> {
         let dir = tempfile::Builder::new().prefix("deployinator-lab-job-").tempdir();
         Ok(Self { dir: dir.context("create a directory")?, programs: Programs::find()? })
@@ -45,8 +45,8 @@ impl Job {
     /// Makes a release. Returns its directory.
     fn release(&self, name: &str) -> Result<PathBuf> {
         let recipe = Recipe::good(name);
-        let runs = self.runs();
-        let root = releases::write(self.dir.path(), &recipe, &self.programs.service, &runs);
+        let log = self.migration_log();
+        let root = releases::write(self.dir.path(), &recipe, &self.programs.service, &log);
         let root = root.context("write a release")?;
         let mut noise = Vec::new();
         File::open("/dev/urandom")?.take(NOISE_BYTES).read_to_end(&mut noise).context("read noise")?;
@@ -59,60 +59,62 @@ impl Job {
         let [from, to] = [root, self.dir.path()].map(|path| path.display().to_string());
         let output = lab.run_cli(&["pack", &from, "-o", &to]).await?;
         ensure!(output.status.success(), "pack: {output:?}");
-        let away = root.with_extension("away");
-        fs::rename(root, &away).context("move a release away")?;
-        Ok((PathBuf::from(String::from_utf8_lossy(&output.stdout).trim()), away))
+        let moved = root.with_extension("away");
+        fs::rename(root, &moved).context("move a release away")?;
+        Ok((PathBuf::from(String::from_utf8_lossy(&output.stdout).trim()), moved))
     }
 
-    fn runs(&self) -> PathBuf {
+    fn migration_log(&self) -> PathBuf {
         self.dir.path().join("migrations")
     }
 
     /// How often migrations were run.
-    fn migrations(&self) -> usize {
-        releases::runs(&self.runs())
+    fn migration_count(&self) -> usize {
+        releases::migration_runs(&self.migration_log())
     }
 }
 
-/// Rolls an archive out under load, and then the directory that it was made of, which is the same release.
-async fn roll(lab: &Lab, job: &Job, name: &str, address: &str, directory: &Path) -> Result<()> {
+/// Rolls an archive out under load, and then pushes its source directory. Both are the same release, so the migration
+/// must run only once.
+async fn roll_out_archive(lab: &Lab, job: &CiJob, name: &str, address: &str, directory: &Path) -> Result<()> {
     let traffic = Traffic::start(lab).await?;
-    let migrations = job.migrations();
+    let migrations = job.migration_count();
     let began = Instant::now();
     push_expecting(lab, address, POLICY, 0).await?;
     let took = began.elapsed();
     push_expecting(lab, &directory.display().to_string(), POLICY, 0).await?;
-    let runs = job.migrations() - migrations;
+    let runs = job.migration_count() - migrations;
     ensure!(runs == 1, "{name}: bin/migrate was run {runs} times");
-    traffic.verify(lab, name, lab.hosts.len() - 1, took).await
+    traffic.assert_no_outage(lab, name, lab.hosts.len() - 1, took).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn interrupted_downloads_resume_and_fail_no_request() -> Result<()> {
     let layout = Layout { hosts: 3, store: Store::Directory, ..Layout::default() };
     run_unbooted(layout, async |lab: &mut Lab| {
-        lab.form().await?;
-        let job = Job::new()?;
+        lab.form_cluster().await?;
+        let job = CiJob::new()?;
         push_expecting(lab, &job.release("release-1")?.display().to_string(), POLICY, 0).await?;
 
         let (archive, directory) = job.pack(lab, &job.release("release-2")?).await?;
         let name = archive.file_name().and_then(|name| name.to_str()).context("missing file name")?;
         let bytes = fs::read(&archive).context("read an archive")?;
         lab.cloud.put_object(BUCKET, name, bytes).await.context("upload an archive")?;
-        let cut = Fault::of("s3:GetObject", FaultKind::CutAnswer).calls(CUTS as u32);
+        let cut = Fault::new("s3:GetObject", FaultKind::CutAnswer).calls(INTERRUPTIONS as u32);
         lab.cloud.add_fault(&cut).await.context("inject a fault")?;
-        roll(lab, &job, "archive in a bucket", &format!("s3://{BUCKET}/{name}"), &directory).await?;
+        roll_out_archive(lab, &job, "archive in a bucket", &format!("s3://{BUCKET}/{name}"), &directory)
+            .await?;
         ensure!(lab.cloud.faults().await?.is_empty(), "no download was interrupted");
 
         let (archive, directory) = job.pack(lab, &job.release("release-3")?).await?;
-        let files = Files::start_at(SocketAddr::from((LAB_ADDRESS, 0))).await?;
+        let files = FileServer::start_at(SocketAddr::from((LAB_ADDRESS, 0))).await?;
         let address = files.put(&archive)?;
-        files.truncate_responses(CUTS);
-        roll(lab, &job, "archive on a web server", &address, &directory).await?;
+        files.truncate_responses(INTERRUPTIONS);
+        roll_out_archive(lab, &job, "archive on a web server", &address, &directory).await?;
         let requests = files.request_count();
         let resumed = files.range_responses();
         ensure!(
-            (requests, resumed) == (1 + CUTS, CUTS),
+            (requests, resumed) == (1 + INTERRUPTIONS, INTERRUPTIONS),
             "{requests} requests, of which {resumed} resumed a download"
         );
         Ok(())

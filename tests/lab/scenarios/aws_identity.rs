@@ -7,7 +7,7 @@ use tokio::process::Command;
 
 use super::{POLICY, has_host, push_expecting, run_scenario};
 use crate::{
-    fleet::{AGENT_PORT, Lab, instance},
+    fleet::{AGENT_PORT, Lab, instance_id},
     machine::MachineOptions,
 };
 
@@ -25,9 +25,10 @@ async fn run_cli_as(lab: &Lab, key: &AccessKey, mut command: Command) -> Result<
     Ok((output.status.code().unwrap_or(-1), String::from_utf8_lossy(&text).into_owned()))
 }
 
-/// A program on a host has its address and its credentials, but does not listen at the agent's port.
+/// Asserts that a service cannot pose as its host's agent. It shares the host's address and AWS credentials, but its
+/// TLS key differs from the one that is served on the agent's port.
 async fn assert_service_refused(lab: &Lab) -> Result<()> {
-    let key = lab.cloud.make_key(&NewKey::session("host", &instance(lab.hosts[0].number))).await?;
+    let key = lab.cloud.make_key(&NewKey::session("host", &instance_id(lab.hosts[0].number))).await?;
     let cli = lab.cli(&[]).into_std();
     let mut command = Command::from(lab.hosts[0].command(cli.get_program().as_ref())?);
     command.envs(cli.get_envs().filter_map(|(name, value)| Some((name, value?)))).arg("whoami");
@@ -43,16 +44,16 @@ async fn assert_service_refused(lab: &Lab) -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn only_account_users_and_fleet_instances_are_admitted() -> Result<()> {
     run_scenario(async |lab: &mut Lab| {
-        let first = instance(lab.hosts[0].number);
+        let first = instance_id(lab.hosts[0].number);
         // An instance is identified by its session name, which any caller that assumes the role can choose.
-        let thief = || NewKey::session("host", &first);
+        let impostor = || NewKey::session("host", &first);
         for (identity, arguments, code, expected) in [
             (NewKey::user("engineer"), "whoami", 0, "engineer, admin"),
             (NewKey::user("guest"), "status", 0, "rollout slots"),
             (NewKey::user("guest"), "restart web", 5, "aws.guest is known here as viewer"),
-            (thief(), "status", 5, "but the connection comes from"),
-            (thief().of_account(OTHER_ACCOUNT), "status", 5, OTHER_ACCOUNT),
-            (NewKey::user("engineer").of_account(OTHER_ACCOUNT), "status", 5, OTHER_ACCOUNT),
+            (impostor(), "status", 5, "but the connection comes from"),
+            (impostor().in_account(OTHER_ACCOUNT), "status", 5, OTHER_ACCOUNT),
+            (NewKey::user("engineer").in_account(OTHER_ACCOUNT), "status", 5, OTHER_ACCOUNT),
         ] {
             let key = lab.cloud.make_key(&identity).await.context("create a key")?;
             let (exit_code, output) =
@@ -70,15 +71,15 @@ async fn only_account_users_and_fleet_instances_are_admitted() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn sts_outage_blocks_only_new_hosts() -> Result<()> {
     run_scenario(async |lab: &mut Lab| {
-        lab.cloud.add_fault(&Fault::of("sts:*", FaultKind::Unavailable)).await.context("inject a fault")?;
+        lab.cloud.add_fault(&Fault::new("sts:*", FaultKind::Unavailable)).await.context("inject a fault")?;
         let new = lab.launch(MachineOptions::default()).await?;
         lab.boot(new)?;
-        // Hosts that already know each other's keys need no proof, even after a restart.
+        // Hosts that already know each other's keys do not need STS to authenticate, even after a restart.
         lab.hosts[1].kill_agent()?;
         lab.start_agent(1)?;
         let path = lab.release(&Recipe::good("release-2"))?;
         push_expecting(lab, &path, POLICY, 0).await?;
-        let id = instance(lab.hosts[new].number);
+        let id = instance_id(lab.hosts[new].number);
         ensure!(!has_host(lab, &id).await?, "{id} was admitted without authentication");
         lab.cloud.clear_faults().await.context("end the fault")?;
         lab.wait("the new host in the fleet", async |lab: &Lab| has_host(lab, &id).await).await

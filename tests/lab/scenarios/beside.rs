@@ -1,11 +1,11 @@
-//! A single host whose new releases start beside the old ones, while agent, keepers and machine die.
+//! Blue-green updates on a single host, while its agent and keepers are killed and its power is cut.
 
 use std::{collections::BTreeSet, fs, time::Duration};
 
 use anyhow::{Result, ensure};
 use demo::{
     fleet::BESIDE_PORT,
-    releases::{Bad, Recipe},
+    releases::{Defect, Recipe},
 };
 use fakeaws::{BalancerKind, GroupOptions};
 use model::host::{Ledger, Retirement, Step, Stored};
@@ -16,19 +16,20 @@ use super::{
     power_loss::slow_recipe, run_ok, run_with_layout, scale_in, service, start_rollout_on, wait_for_release,
 };
 use crate::{
-    fleet::{Lab, WAIT_TIMEOUT, WEB, instance},
-    layout::{Layout, SERVICE_PORT, ServiceConfig, instances},
+    fleet::{Lab, WAIT_TIMEOUT, WEB, instance_id},
+    layout::{Layout, SERVICE_PORT, ServiceConfig, instance_target_group},
     machine::kill,
     traffic::Traffic,
 };
 
 const POLICY: &str = "soak = \"3s\"\n[deadlines]\nhealthy = \"10s\"\n";
 
-/// The step of a change, and that of the other side.
+/// The step of the host's change, and the retirement step of the release on the other port.
 type State = (Option<Step>, Option<Retirement>);
 
-/// Where the machine loses its power. The drain comes first: a rollout that gets there ends the trial of the port.
-const POWER_LOST: [State; 8] = [
+/// The states in which power is cut. A service's first blue-green update is a trial, which one setback would halt.
+/// The trial is over once the old release drains, so that state comes first.
+const POWER_CUT_STATES: [State; 8] = [
     (None, Some(Retirement::Draining)),
     (Some(Step::Starting), Some(Retirement::Serving)),
     (Some(Step::Probing), Some(Retirement::Serving)),
@@ -40,13 +41,13 @@ const POWER_LOST: [State; 8] = [
 ];
 
 fn group() -> GroupOptions {
-    GroupOptions { deregistration_delay: Duration::from_secs(6), ..instances() }
+    GroupOptions { deregistration_delay: Duration::from_secs(6), ..instance_target_group() }
 }
 
 fn layout(kind: BalancerKind) -> Layout {
     let web = ServiceConfig {
         extra_config: format!("beside = {BESIDE_PORT}\n"),
-        ..ServiceConfig::behind(WEB, SERVICE_PORT, group())
+        ..ServiceConfig::balanced(WEB, SERVICE_PORT, group())
     };
     let lag = (kind == BalancerKind::Network).then_some(Duration::from_secs(10));
     Layout { hosts: 1, services: vec![web], kind, lag, long_ms: 500..=2_500, ..Layout::default() }
@@ -57,14 +58,15 @@ fn ledger(lab: &Lab) -> Result<Ledger> {
     Ok(serde_json::from_slice::<Stored>(&fs::read(file)?)?.into())
 }
 
-/// Waits for a state. The ledger records each one in advance, and is readable while the agent is dead.
-async fn wait_for_state(lab: &Lab, wanted: impl Fn(State) -> bool) -> Result<State> {
+/// Waits for a matching state by polling the ledger file, which records each state before the host acts on it and is
+/// readable while the agent is dead.
+async fn wait_for_state(lab: &Lab, predicate: impl Fn(State) -> bool) -> Result<State> {
     let began = Instant::now();
     loop {
         let ledger = ledger(lab)?;
         let state =
             (ledger.change.as_ref().and_then(|change| change.phase.step()), ledger.other().map(|it| it.step));
-        if wanted(state) {
+        if predicate(state) {
             return Ok(state);
         }
         ensure!(began.elapsed() < 2 * WAIT_TIMEOUT, "the host stays at {state:?}");
@@ -90,16 +92,17 @@ async fn wait_until_settled(lab: &Lab, release: &str) -> Result<()> {
     wait_for_release(lab, release).await
 }
 
-/// Kills agent and keepers in each state that the host is seen in, until its other side is empty again.
+/// Kills the agent and the keepers once in each observed state, until the change has ended and only one release runs.
 async fn kill_in_each_state(lab: &mut Lab) -> Result<BTreeSet<State>> {
-    let mut hit = BTreeSet::new();
+    let mut killed_in = BTreeSet::new();
     loop {
-        let state =
-            wait_for_state(lab, |state| !hit.contains(&state) && (state.1.is_some() || !hit.is_empty()))
-                .await?;
+        let state = wait_for_state(lab, |state| {
+            !killed_in.contains(&state) && (state.1.is_some() || !killed_in.is_empty())
+        })
+        .await?;
         if state == (None, None) {
-            eprintln!("killed in {hit:?}");
-            return Ok(hit);
+            eprintln!("killed in {killed_in:?}");
+            return Ok(killed_in);
         }
         lab.wait("the agent's process", async |lab: &Lab| {
             lab.hosts[0].signal_agent(Signal::CONT).map(|()| true)
@@ -107,11 +110,11 @@ async fn kill_in_each_state(lab: &mut Lab) -> Result<BTreeSet<State>> {
         .await?;
         lab.hosts[0].kill_agent()?;
         for keeper in lab.hosts[0].pids_of("keeper --dir")? {
-            // One that the agent was just starting may have ended by itself.
+            // A keeper that the agent was just starting may already have exited.
             let _ = kill(keeper, Signal::KILL);
         }
         lab.start_agent(0)?;
-        hit.insert(state);
+        killed_in.insert(state);
     }
 }
 
@@ -122,58 +125,62 @@ async fn abort_during_drain(lab: &Lab, release: &str) -> Result<()> {
     run_ok(lab, &["abort", "--service", WEB]).await?;
     wait_for_state(lab, |(step, other)| step != Some(Step::Soaking) || other < Some(Retirement::Draining))
         .await?;
-    // The old release soaks as well.
+    // The old release soaks after the revert too, so replace the one-hour soak with a short one.
     run_ok(lab, &["policy", "set", &lab.policy(POLICY)?.display().to_string(), "--service", WEB]).await
 }
 
-async fn one_host(kind: BalancerKind) -> Result<()> {
+async fn assert_single_host_survives_crashes(kind: BalancerKind) -> Result<()> {
     run_with_layout(layout(kind), async |lab: &mut Lab| {
-        let mut serving = String::new();
-        for (number, state) in POWER_LOST.into_iter().enumerate() {
-            serving = format!("power-{number}");
-            start_rollout_on(lab, WEB, &slow_recipe(&serving)?, POLICY).await?;
+        let mut live_release = String::new();
+        for (number, state) in POWER_CUT_STATES.into_iter().enumerate() {
+            live_release = format!("power-{number}");
+            start_rollout_on(lab, WEB, &slow_recipe(&live_release)?, POLICY).await?;
             wait_for_state(lab, |(_, other)| other.is_some()).await?;
-            // A short state may be missed on a busy machine: then the next one is hit.
+            // Polling may miss a short state on a busy machine. Power is then cut in a later state.
             let progress = |(step, other): State| (step.is_none(), step, other.is_none(), other);
-            let hit = wait_for_state(lab, |now| progress(state) <= progress(now)).await?;
-            eprintln!("power lost in {hit:?}");
+            let cut_state = wait_for_state(lab, |current| progress(state) <= progress(current)).await?;
+            eprintln!("power lost in {cut_state:?}");
             lab.hosts[0].power_off();
             lab.boot(0)?;
-            wait_until_settled(lab, &serving).await?;
+            wait_until_settled(lab, &live_release).await?;
         }
         abort_during_drain(lab, "back-without-power").await?;
         lab.hosts[0].power_off();
         lab.boot(0)?;
-        wait_until_settled(lab, &serving).await?;
+        wait_until_settled(lab, &live_release).await?;
 
         let traffic = Traffic::start(lab).await?;
         let began = Instant::now();
         let old = lab.hosts[0].pids_of("--start-ms")?;
         abort_during_drain(lab, "back").await?;
         kill_in_each_state(lab).await?;
-        wait_until_settled(lab, &serving).await?;
+        wait_until_settled(lab, &live_release).await?;
         ensure!(lab.hosts[0].pids_of("--start-ms")? == old, "the old release was restarted");
-        start_rollout_on(lab, WEB, &Recipe { bad: Some(Bad::Health), ..Recipe::good("bad") }, POLICY).await?;
+        start_rollout_on(lab, WEB, &Recipe { bad: Some(Defect::Health), ..Recipe::good("bad") }, POLICY)
+            .await?;
         kill_in_each_state(lab).await?;
-        wait_until_settled(lab, &serving).await?;
-        ensure!(service(&lab.status().await?, WEB)?["quarantine"][0].is_object(), "it is not quarantined");
+        wait_until_settled(lab, &live_release).await?;
+        ensure!(
+            service(&lab.status().await?, WEB)?["quarantine"][0].is_object(),
+            "the bad release is not quarantined"
+        );
         start_rollout_on(lab, WEB, &slow_recipe("good")?, POLICY).await?;
-        let hit = kill_in_each_state(lab).await?;
-        ensure!(hit.len() >= 4, "killed only in {hit:?}");
+        let killed_in = kill_in_each_state(lab).await?;
+        ensure!(killed_in.len() >= 4, "killed only in {killed_in:?}");
         wait_until_settled(lab, "good").await?;
-        traffic.verify(lab, &format!("one host, {kind:?}"), 1, began.elapsed()).await
+        traffic.assert_no_outage(lab, &format!("one host, {kind:?}"), 1, began.elapsed()).await
     })
     .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn single_host_behind_alb_survives_crashes() -> Result<()> {
-    one_host(BalancerKind::Application).await
+    assert_single_host_survives_crashes(BalancerKind::Application).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn single_host_behind_nlb_survives_crashes() -> Result<()> {
-    one_host(BalancerKind::Network).await
+    assert_single_host_survives_crashes(BalancerKind::Network).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -188,14 +195,15 @@ async fn second_port_needs_health_check_and_drains_on_scale_in() -> Result<()> {
 
         scale_in::make_group(lab).await?;
         scale_in::add_to_group(lab, 0).await?;
-        let never = Recipe { bad: Some(Bad::Health), ..Recipe::good("never") };
-        start_rollout_on(lab, WEB, &never, "[deadlines]\nhealthy = \"1h\"\n").await?;
+        let never_healthy = Recipe { bad: Some(Defect::Health), ..Recipe::good("never") };
+        start_rollout_on(lab, WEB, &never_healthy, "[deadlines]\nhealthy = \"1h\"\n").await?;
         wait_for_state(lab, |(step, _)| step == Some(Step::Probing)).await?;
-        lab.cloud.scale_in(&instance(lab.hosts[0].number)).await?;
+        lab.cloud.scale_in(&instance_id(lab.hosts[0].number)).await?;
         lab.wait("the drain of the second port", async |lab: &Lab| {
             let targets = lab.cloud.targets(WEB).await?;
-            let runs = lab.cloud.instances().await?.iter().all(|instance| instance.state == "running");
-            Ok(runs && targets.iter().any(|target| target.port == BESIDE_PORT && target.state == "draining"))
+            let all_running = lab.cloud.instances().await?.iter().all(|instance| instance.state == "running");
+            Ok(all_running
+                && targets.iter().any(|target| target.port == BESIDE_PORT && target.state == "draining"))
         })
         .await
     })

@@ -6,13 +6,13 @@ use anyhow::{Result, bail, ensure};
 use tests::poll_until;
 
 use crate::{
-    https::{ACME, DOMAIN, Internet, release},
+    https::{ACME, DOMAIN, Internet, write_site_release},
     system::assert_contains,
     workstation::{Workstation, run_scenario},
 };
 
-/// Runs `ssh`, and kills the CLI after each step that no earlier run has made. A step is named by the CLI's last line
-/// of output, and by the number of connections since then.
+/// An `ssh` wrapper that kills the CLI after the first step that no earlier run has completed, so that each run gets one
+/// step further. A step is identified by the CLI's last line of output and the number of connections since that line.
 const INTERRUPTING_SSH: &str = r#"#!/bin/sh
 case " $* " in *" -G "*) exec /usr/bin/ssh "$@" ;; esac
 line=$(tail -n 1 output)
@@ -21,7 +21,7 @@ step="$line $(grep -cxF "$line" connections)"
 /usr/bin/ssh "$@" || exit
 grep -sqxF "$step" steps || { echo "$step" >> steps; kill -KILL "$PPID"; }
 "#;
-/// Holds apt's lock of the lists until `apt-get` has failed on it.
+/// Simulates the package update of a first boot: locks apt's package lists until an `apt-get` call has failed.
 const FIRST_BOOT_UPDATE: &str = r#"
 mkdir -p /usr/local/sbin
 printf '#!/bin/sh\n/usr/bin/apt-get "$@" || { touch /run/refused; exit 100; }\n' > /usr/local/sbin/apt-get
@@ -41,8 +41,11 @@ async fn setup_finishes_after_an_interruption_at_every_step() -> Result<()> {
         let ssh = user.home.join("ssh");
         fs::write(&ssh, INTERRUPTING_SSH)?;
         fs::set_permissions(ssh, fs::Permissions::from_mode(0o755))?;
-        let steps =
-            interrupt(user, &format!("h1 --service web --port 8080 --domain {DOMAIN} --install")).await?;
+        let steps = setup_with_interruptions(
+            user,
+            &format!("h1 --service web --port 8080 --domain {DOMAIN} --install"),
+        )
+        .await?;
         assert_contains(
             &steps,
             &["copying the programs", "installing caddy", "configuring Caddy", "starting the agent"],
@@ -51,9 +54,9 @@ async fn setup_finishes_after_an_interruption_at_every_step() -> Result<()> {
 
         fs::write(user.home.join("prod.env"), "KEY=value")?;
         user.cli("secrets import prod.env", 0).await?;
-        release(user, "one", None)?;
+        write_site_release(user, "one", None)?;
         user.cli("push ./one --wait", 0).await?;
-        assert_contains(&interrupt(user, "h2").await?, &["h2: starting the agent"])?;
+        assert_contains(&setup_with_interruptions(user, "h2").await?, &["h2: starting the agent"])?;
         let has_secret = async || {
             user.cli("run --host h2 -- printenv KEY", 0).await.ok().filter(|it| it.contains("value"))
         };
@@ -65,7 +68,7 @@ async fn setup_finishes_after_an_interruption_at_every_step() -> Result<()> {
 }
 
 /// Repeats the command until it finishes. Returns the steps after which it was killed.
-async fn interrupt(user: &Workstation, arguments: &str) -> Result<String> {
+async fn setup_with_interruptions(user: &Workstation, arguments: &str) -> Result<String> {
     const MAX_RUNS: usize = 50;
     let steps = user.home.join("steps");
     fs::write(&steps, "")?;
@@ -110,7 +113,7 @@ async fn setup_copes_with_a_private_network_and_a_first_boot() -> Result<()> {
         user.shell(1, "test ! -e /etc/web.env; echo A=b > /etc/web.env")?;
         user.cli(second, 0).await?;
 
-        release(user, "one", None)?;
+        write_site_release(user, "one", None)?;
         user.cli("push ./one --wait", 0).await?;
         for host in ["h1", "h2"] {
             assert_contains(

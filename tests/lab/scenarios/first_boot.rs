@@ -58,13 +58,17 @@ async fn boot_and_roll(lab: &mut Lab) -> Result<()> {
     );
     let healthy = lab.cloud.targets(WEB).await?.iter().filter(|target| target.state == "healthy").count();
     ensure!(healthy == hosts, "{healthy} of {hosts} are healthy");
-    ensure!(lab.builder.migrations() == 1, "bin/migrate was run {} times", lab.builder.migrations());
+    ensure!(
+        lab.builder.migration_count() == 1,
+        "bin/migrate was run {} times",
+        lab.builder.migration_count()
+    );
     let rollouts = history(lab).await?;
     ensure!(rollouts.len() == 1, "expected one rollout for all hosts: {rollouts:#?}");
     let by = &rollouts[0]["by"]["name"];
-    let from = &rollouts[0]["provenance"]["ci_run"];
+    let ci_run = &rollouts[0]["provenance"]["ci_run"];
     ensure!(
-        *by == format!("channel s3://{BUCKET}/{KEY}") && from == "https://ci.example.com/release-1",
+        *by == format!("channel s3://{BUCKET}/{KEY}") && ci_run == "https://ci.example.com/release-1",
         "{rollouts:#?}"
     );
 
@@ -73,7 +77,7 @@ async fn boot_and_roll(lab: &mut Lab) -> Result<()> {
     let began = Instant::now();
     publish(lab, "release-2").await?;
     wait_for_release(lab, "release-2").await?;
-    traffic.verify(lab, "by the channel", hosts - 1, began.elapsed()).await?;
+    traffic.assert_no_outage(lab, "by the channel", hosts - 1, began.elapsed()).await?;
     ensure!(history(lab).await?.len() == 2, "expected one rollout for each channel update");
     Ok(())
 }

@@ -14,17 +14,17 @@ async fn rollouts_keep_capacity_and_fail_no_request() -> Result<()> {
         for (name, policy, slots) in [("one slot", POLICY, 1), ("two slots", TWO_SLOTS, 2)] {
             let traffic = Traffic::start(lab).await?;
             let path = lab.release(&Recipe::good(&format!("good-{slots}")))?;
-            let pushed = SystemTime::now();
+            let pushed_at = SystemTime::now();
             let began = Instant::now();
-            let migrations = lab.builder.migrations();
+            let migrations = lab.builder.migration_count();
             push_expecting(lab, &path, policy, 0).await?;
             let took = began.elapsed();
             if slots == 1 {
-                println!("{}", TimeBreakdown::of(lab, pushed, SOAK).await?.figures(name, took));
+                println!("{}", TimeBreakdown::measure(lab, pushed_at, SOAK).await?.summary(name, took));
             }
-            let runs = lab.builder.migrations() - migrations;
+            let runs = lab.builder.migration_count() - migrations;
             ensure!(runs == 1, "{name}: bin/migrate was run {runs} times");
-            traffic.verify(lab, name, lab.hosts.len() - slots, took).await?;
+            traffic.assert_no_outage(lab, name, lab.hosts.len() - slots, took).await?;
         }
         Ok(())
     })

@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use tests::poll_until;
 
 use crate::{
-    https::{ACME, DOMAIN, Internet, MISDIRECTED_DOMAIN, leftovers, point_to, release},
+    https::{ACME, DOMAIN, Internet, MISDIRECTED_DOMAIN, leftovers, point_dns_to, write_site_release},
     system::assert_contains,
     workstation::{Workstation, run_scenario},
 };
@@ -25,7 +25,7 @@ fn manifest(port: u16) -> String {
 async fn bare_host_serves_https_through_rollouts() -> Result<()> {
     run_scenario(1, async |user: &mut Workstation| {
         let user = &*user;
-        let bare = user.snapshot()?;
+        let initial_snapshot = user.snapshot()?;
         let internet = Internet::start(user, 0).await?;
         let base = "h1 --service web --port 8080 --probe /";
         assert_contains(
@@ -38,7 +38,7 @@ async fn bare_host_serves_https_through_rollouts() -> Result<()> {
             &user.setup(&format!("{command} --install --dry-run"), 0).await?,
             &["install the package caddy"],
         )?;
-        ensure!(user.snapshot()? == bare, "a host was changed");
+        ensure!(user.snapshot()? == initial_snapshot, "a host was changed");
 
         let output = user.setup(&format!("{command} --install"), 0).await?;
         assert_contains(&output, &["has a certificate from", "Pebble"])?;
@@ -46,7 +46,7 @@ async fn bare_host_serves_https_through_rollouts() -> Result<()> {
         ensure!(!user.shell(0, "ss -Hltn")?.contains(":2019"), "Caddy's admin endpoint is public");
         assert_contains(&internet.get(SITE)?, &["Down for maintenance", " 503"])?;
         for name in ["one", "two", "three"] {
-            release(user, name, Some(&manifest(8080)))?;
+            write_site_release(user, name, Some(&manifest(8080)))?;
         }
         user.cli("push ./one --wait", 0).await?;
         ensure!(internet.get(&format!("http://{DOMAIN}/"))? == "one 200");
@@ -58,7 +58,7 @@ async fn bare_host_serves_https_through_rollouts() -> Result<()> {
         }
         fs::write(user.home.join("page.html"), "Back at noon")?;
         user.setup("--maintenance-page page.html", 0).await?;
-        load.check("two rollouts on one host", 0)?;
+        load.assert_no_failures("two rollouts on one host", 0)?;
         drop(load);
 
         user.cli("stop web --reason test --yes --wait", 0).await?;
@@ -74,7 +74,7 @@ async fn bare_host_serves_https_through_rollouts() -> Result<()> {
         user.shell(0, "systemctl stop caddy")?;
         assert_contains(&user.setup("h1", 1).await?, &["Caddy on h1 is stopped"])?;
         user.setup(&format!("--domain {DOMAIN} --front h1"), 0).await?;
-        uninstall_keeps_data_by_default(user).await
+        assert_uninstall_keeps_data(user).await
     })
     .await
 }
@@ -88,12 +88,12 @@ async fn assert_setup_keeps_revocation(user: &Workstation) -> Result<()> {
     assert_contains(&user.cli("secrets list --service web", 0).await?, &["not granted: h1"])
 }
 
-async fn uninstall_keeps_data_by_default(user: &Workstation) -> Result<()> {
+async fn assert_uninstall_keeps_data(user: &Workstation) -> Result<()> {
     const UPLOAD: &str = "/var/lib/deployinator/data/web/uploads/picture";
     user.shell(0, &format!("touch {UPLOAD}"))?;
-    assert_contains(&user.over_ssh("hosts uninstall --all", 64).await?, &["all services stop", "--yes"])?;
+    assert_contains(&user.cli_over_ssh("hosts uninstall --all", 64).await?, &["all services stop", "--yes"])?;
     assert_contains(
-        &user.over_ssh("hosts uninstall --all --yes", 0).await?,
+        &user.cli_over_ssh("hosts uninstall --all --yes", 0).await?,
         &["h1 keeps /var/lib/deployinator/data"],
     )?;
     let is_data = |line: &&str| {
@@ -101,8 +101,8 @@ async fn uninstall_keeps_data_by_default(user: &Workstation) -> Result<()> {
             .iter()
             .any(|it| line.starts_with(it))
     };
-    let left = leftovers(user, 0)?;
-    ensure!(left.contains(UPLOAD) && left.lines().all(|line| is_data(&line)), "{left}");
+    let remaining = leftovers(user, 0)?;
+    ensure!(remaining.contains(UPLOAD) && remaining.lines().all(|line| is_data(&line)), "{remaining}");
 
     user.setup("h1 --service web", 0).await?;
     user.shell(0, &format!("test -e {UPLOAD}"))?;
@@ -110,14 +110,14 @@ async fn uninstall_keeps_data_by_default(user: &Workstation) -> Result<()> {
     const MOUNTS: &str = "'/var/lib/deployinator/data/web/disk 1' /var/lib/deployinator/backups";
     let mount = r#"mkdir "$folder" && mount --bind /tmp/disk "$folder""#;
     user.shell(0, &format!("mkdir -p /tmp/disk/photos && for folder in {MOUNTS}; do {mount}; done"))?;
-    let output = user.over_ssh("hosts uninstall h1 --yes --delete-data", 0).await?;
+    let output = user.cli_over_ssh("hosts uninstall h1 --yes --delete-data", 0).await?;
     assert_contains(&output, &["disk 1 (mounted)", "backups (mounted)"])?;
     user.shell(
         0,
         &format!("rmdir /tmp/disk/photos && umount {MOUNTS} && find /var/lib/deployinator -mindepth 1 -type d -delete"),
     )?;
-    let left = leftovers(user, 0)?;
-    ensure!(left.is_empty(), "{left}");
+    let remaining = leftovers(user, 0)?;
+    ensure!(remaining.is_empty(), "{remaining}");
     Ok(())
 }
 
@@ -131,8 +131,8 @@ async fn site_is_added_to_an_existing_caddy() -> Result<()> {
         install_recent_caddy(user, 1, EXISTING_CADDYFILE)?;
         let blog = || user.shell(1, "curl -sS --noproxy '*' -H 'Host: blog.example.com' http://127.0.0.1/");
         user.setup("h1 h2 --service web", 0).await?;
-        release(user, "one", Some(&manifest(8080)))?;
-        release(user, "moved", Some(&manifest(9000)))?;
+        write_site_release(user, "one", Some(&manifest(8080)))?;
+        write_site_release(user, "moved", Some(&manifest(9000)))?;
         user.cli("push ./one --wait", 0).await?;
 
         let installed = user.snapshot()?;
@@ -143,14 +143,14 @@ async fn site_is_added_to_an_existing_caddy() -> Result<()> {
         assert_contains(&output, &["through Caddy on h2", "admin endpoint", "the site is down if h2 is"])?;
         ensure!(internet.get(SITE)? == "one 200" && blog()? == "blog");
         assert_contains(&user.shell(1, "cat /etc/caddy/deployinator/web.caddy")?, &["health_fails 1"])?;
-        assert_contains(&user.over_ssh("hosts uninstall h2 --yes", 5).await?, &["the only host that serves", "--front"])?;
+        assert_contains(&user.cli_over_ssh("hosts uninstall h2 --yes", 5).await?, &["the only host that serves", "--front"])?;
 
         let load = internet.start_load();
         assert_contains(&user.cli("push ./moved --wait", 5).await?, &["deployinator setup --service web --port 9000"])?;
         user.setup("--service web --port 9000", 0).await?;
-        load.check("a new port", 1)?;
+        load.assert_no_failures("a new port", 1)?;
         user.cli("push ./moved --wait", 0).await?;
-        load.check("the rollout to the new port", 0)?;
+        load.assert_no_failures("the rollout to the new port", 0)?;
         drop(load);
         ensure!(internet.get(SITE)? == "moved 200" && user.shell(0, "ss -Hltn")?.contains(":9000"));
 
@@ -164,7 +164,7 @@ async fn site_is_added_to_an_existing_caddy() -> Result<()> {
     .await
 }
 
-/// Gives a host Debian's unit, with a Caddy of 2.9 or later.
+/// Installs Debian's Caddy package on a host for its systemd unit, and replaces the binary with Caddy 2.9 or later.
 fn install_recent_caddy(user: &Workstation, host: usize, caddyfile: &str) -> Result<()> {
     let path = env::var_os("LAB_PATH_WITH_CADDY")
         .context("LAB_PATH_WITH_CADDY is not set: run this with `cargo lab`")?;
@@ -172,7 +172,7 @@ fn install_recent_caddy(user: &Workstation, host: usize, caddyfile: &str) -> Res
         .map(|folder| folder.join("caddy"))
         .find(|it| it.is_file())
         .context("find Caddy")?;
-    let shared = user.shared();
+    let shared = user.shared_dir();
     fs::copy(recent, shared.join("caddy"))?;
     fs::write(shared.join("Caddyfile"), caddyfile)?;
     let script = "dpkg --install repository/*.deb; install caddy /usr/bin/; cp Caddyfile /etc/caddy/; systemctl restart caddy";
@@ -185,7 +185,7 @@ async fn front_host_uninstalls_only_after_its_site_moves() -> Result<()> {
         let user = &*user;
         let internet = Internet::start(user, 0).await?;
         user.setup(&format!("h1 h2 --service web --port 8080 --domain {DOMAIN} {ACME} --install"), 0).await?;
-        release(user, "one", None)?;
+        write_site_release(user, "one", None)?;
         user.cli("push ./one --wait", 0).await?;
 
         assert_contains(&user.setup("--no-front h1", 5).await?, &["the only host that serves"])?;
@@ -205,18 +205,18 @@ async fn front_host_uninstalls_only_after_its_site_moves() -> Result<()> {
             assert_contains(&user.setup(&format!("{command} --timeout 20s"), 1).await?, &["has no certificate on h2"])?;
         }
         assert_contains(&user.setup(&command, 1).await?, &["2 have failed in the last hour", "systemctl reload caddy"])?;
-        assert_contains(&user.over_ssh("hosts uninstall h1 --yes", 5).await?, &["the only host that serves"])?;
+        assert_contains(&user.cli_over_ssh("hosts uninstall h1 --yes", 5).await?, &["the only host that serves"])?;
 
         // The domain still points only to h1.
         user.shell(1, "nft delete table inet f; systemctl reload caddy")?;
         poll_until("h2 gets its certificate", async || user.setup(&command, 0).await.ok()).await?;
-        point_to(user, &[0, 1])?;
-        assert_contains(&user.over_ssh("hosts uninstall h1 --yes", 5).await?, &["still points to it"])?;
+        point_dns_to(user, &[0, 1])?;
+        assert_contains(&user.cli_over_ssh("hosts uninstall h1 --yes", 5).await?, &["still points to it"])?;
         assert_contains(&user.setup("--no-front h1", 5).await?, &["still points to it"])?;
-        point_to(user, &[1])?;
+        point_dns_to(user, &[1])?;
         let load = internet.start_load();
-        user.over_ssh("hosts uninstall h1 --yes", 0).await?;
-        load.check("the old front host uninstalled", 1)
+        user.cli_over_ssh("hosts uninstall h1 --yes", 0).await?;
+        load.assert_no_failures("the old front host uninstalled", 1)
     })
     .await
 }
@@ -237,7 +237,7 @@ async fn closed_ports_are_found_and_fast_rollouts_fail_no_request() -> Result<()
         assert_contains(&user.setup(&command, 0).await?, &["cannot reach port 8180 of h2", "no blue-green", "--fast"])?;
         ensure!(!user.shell(0, "cat /etc/caddy/deployinator/web.caddy")?.contains("8180"));
         for name in ["one", "two"] {
-            release(user, name, None)?;
+            write_site_release(user, name, None)?;
         }
         user.cli("push ./one --wait", 0).await?;
 
@@ -252,15 +252,15 @@ async fn closed_ports_are_found_and_fast_rollouts_fail_no_request() -> Result<()
 
         let load = internet.start_load();
         user.setup("--service web --fast", 0).await?;
-        load.check("setup --fast", 1)?;
+        load.assert_no_failures("setup --fast", 1)?;
         assert_contains(&user.cli("push ./two --wait", 0).await?, &["starting: beside", "web is live"])?;
         user.cli("rollback --urgent --wait", 0).await?;
         ensure!(internet.get(SITE)? == "one 200");
-        load.check("an update and a rollback", 0)?;
+        load.assert_no_failures("an update and a rollback", 0)?;
 
         firewall("tcp dport 8181 drop")?;
         fs::write(user.home.join("scale.toml"), "service.web.instances = 2")?;
-        assert_contains(&user.over_ssh("hosts configure scale.toml", 0).await?, &["warning", "cannot reach port 8181 of h2"])
+        assert_contains(&user.cli_over_ssh("hosts configure scale.toml", 0).await?, &["warning", "cannot reach port 8181 of h2"])
     })
     .await
 }

@@ -40,7 +40,7 @@ async fn dockerfile_example_deploys_and_fails_no_request() -> Result<()> {
         let base = user.home.join("base").display().to_string();
         net::run(&[SMALL_ROOT, &base])?;
         user.run_script(&format!("docker import {base} base"), 0).await?;
-        let step = async |heading, code| user.run_script(code_block(PAGE, heading)?, code).await;
+        let run_section = async |heading, code| user.run_script(code_block(PAGE, heading)?, code).await;
         let wait_for_title = async |title: &str| {
             let has_shipped = |page: &String| page.starts_with(title) && !page.contains(": 0 shipped");
             poll_until(&format!("the site says {title}"), async || {
@@ -50,36 +50,36 @@ async fn dockerfile_example_deploys_and_fails_no_request() -> Result<()> {
         };
 
         assert_contains(
-            &step("Set up the hosts", 0).await?,
+            &run_section("Set up the hosts", 0).await?,
             &["h1: installing runc", "h3: installing runc"],
         )?;
-        step("Deploy", 0).await?;
+        run_section("Deploy", 0).await?;
         wait_for_title("Shop").await?;
         let load = internet.start_load();
-        assert_contains(&step("Update with a migration", 0).await?, &["uploaded 1 of 3 layers"])?;
+        assert_contains(&run_section("Update with a migration", 0).await?, &["uploaded 1 of 3 layers"])?;
         wait_for_title("Better shop").await?;
         Database::query("SELECT note FROM orders")?;
-        assert_contains(&step("Push a bad image", 1).await?, &["KeyError: 'PROT'"])?;
+        assert_contains(&run_section("Push a bad image", 1).await?, &["KeyError: 'PROT'"])?;
         wait_for_title("Better shop").await?;
-        step("Roll back", 0).await?;
+        run_section("Roll back", 0).await?;
         wait_for_title("Shop").await?;
-        load.check("an update, a bad image and a rollback", 0)?;
+        load.assert_no_failures("an update, a bad image and a rollback", 0)?;
         drop(load);
 
-        let worker = || user.shell(2, "pgrep -xf 'python3 shop.py work'");
-        let before = worker()?;
+        let worker_pid = || user.shell(2, "pgrep -xf 'python3 shop.py work'");
+        let before = worker_pid()?;
         user.shell(2, "systemctl restart deployinatord")?;
         let cgroup = user.shell(2, &format!("cat /proc/{}/cgroup", before.trim()))?;
-        ensure!(worker()? == before && cgroup.contains("deployinator"), "{cgroup}");
-        user.over_ssh("hosts uninstall --all --yes --delete-data", 0).await?;
-        let left = crate::https::leftovers(user, 2)?;
-        ensure!(left.is_empty(), "{left}");
+        ensure!(worker_pid()? == before && cgroup.contains("deployinator"), "{cgroup}");
+        user.cli_over_ssh("hosts uninstall --all --yes --delete-data", 0).await?;
+        let remaining = crate::https::leftovers(user, 2)?;
+        ensure!(remaining.is_empty(), "{remaining}");
         Ok(())
     })
     .await
 }
 
-/// The first line of each code block names its file.
+/// Writes the example project from the page's code blocks. The first line of each block names its file.
 fn write_project(user: &Workstation) -> Result<()> {
     let project = user.home.join("shop");
     fs::create_dir(&project)?;
@@ -114,7 +114,7 @@ impl Database {
         let mut server = Command::new("sh");
         server
             .args(["-ec", script, "sh"])
-            .arg(user.shared().join("database"))
+            .arg(user.shared_dir().join("database"))
             .arg(net::LAB_ADDRESS.to_string());
         let database = Self(server.stdout(Stdio::null()).spawn().context("start PostgreSQL")?);
         poll_until("PostgreSQL answers", async || Self::query("SELECT 1").ok()).await?;
@@ -128,7 +128,7 @@ impl Database {
 
 impl Drop for Database {
     fn drop(&mut self) {
-        // SIGQUIT makes it end its children.
+        // On SIGQUIT, PostgreSQL also stops its child processes.
         let _ = net::run(&["kill", "-QUIT", &self.0.id().to_string()]);
         let _ = self.0.wait();
     }

@@ -8,14 +8,14 @@ use serde_json::Value;
 use tests::poll_until;
 
 use crate::{
-    https::{ACME, DOMAIN, Internet, SiteLoad, leftovers, release},
+    https::{ACME, DOMAIN, Internet, SiteLoad, leftovers, write_site_release},
     net,
     system::assert_contains,
     workstation::{Workstation, run_scenario},
 };
 
-const WEB: &str = "--service web --port 8080 --probe /";
-const FOLDER: &str = ".config/deployinator/setup/prod";
+const WEB_ARGS: &str = "--service web --port 8080 --probe /";
+const SETUP_DIR: &str = ".config/deployinator/setup/prod";
 const SSH: &str = "--ssh-config ssh_config";
 
 fn service_pids(user: &Workstation) -> Result<Vec<Vec<i32>>> {
@@ -32,17 +32,17 @@ async fn fleet_of_the_last_release_is_maintained_under_load() -> Result<()> {
         let user = &*user;
         let old_cli = Released::LAST.agent()?.with_file_name("deployinator");
         let internet = Internet::start(user, 0).await?;
-        user.run(&old_cli, "ann", &format!("setup h1 h2 h3 {WEB} {SSH}"), 0).await?;
-        release(user, "one", None)?;
-        release(user, "two", None)?;
+        user.run(&old_cli, "ann", &format!("setup h1 h2 h3 {WEB_ARGS} {SSH}"), 0).await?;
+        write_site_release(user, "one", None)?;
+        write_site_release(user, "two", None)?;
         user.cli("push ./one --wait", 0).await?;
         let pids = service_pids(user)?;
         user.setup(&format!("--domain {DOMAIN} {ACME} --install"), 0).await?;
 
         let load = internet.start_load();
-        configure(user, &load).await?;
-        upgrade(user, &load).await?;
-        renew(user, &load).await?;
+        assert_configure_applies(user, &load).await?;
+        assert_upgrade_and_downgrade(user, &load).await?;
+        assert_certificates_renew(user, &load).await?;
         ensure!(service_pids(user)? == pids, "a service was restarted");
 
         user.setup("h4", 0).await?;
@@ -51,62 +51,66 @@ async fn fleet_of_the_last_release_is_maintained_under_load() -> Result<()> {
             &user.shell(0, "cat /etc/caddy/deployinator/web.caddy")?,
             &[&format!("{}:8080", net::address(4))],
         )?;
-        load.check("a new host", 1)?;
+        load.assert_no_failures("a new host", 1)?;
         user.cli("push ./two --wait", 0).await?;
-        load.check("a rollout on four hosts", 0)?;
+        load.assert_no_failures("a rollout on four hosts", 0)?;
 
-        // From four hosts to one, so that the voters shrink from three to one, and the last host starts to overlap.
-        assert_contains(&user.over_ssh("hosts uninstall h2 h3 h4 --dry-run", 0).await?, &["h3 is drained"])?;
-        user.over_ssh("hosts uninstall h2 h3 h4 --yes --delete-data", 0).await?;
-        load.check("three hosts uninstalled", 1)?;
+        // Shrink from four hosts to one. The voters go from three to one, and the last host switches to blue-green
+        // updates.
+        assert_contains(
+            &user.cli_over_ssh("hosts uninstall h2 h3 h4 --dry-run", 0).await?,
+            &["h3 is drained"],
+        )?;
+        user.cli_over_ssh("hosts uninstall h2 h3 h4 --yes --delete-data", 0).await?;
+        load.assert_no_failures("three hosts uninstalled", 1)?;
         ensure!(
             !user
                 .shell(0, "cat /etc/caddy/deployinator/web.caddy /etc/deployinator/*.toml")?
                 .contains("10.77.1.2")
         );
         user.cli("restart web --wait", 0).await?;
-        load.check("a restart on the last host", 0)?;
+        load.assert_no_failures("a restart on the last host", 0)?;
         drop(load);
 
-        user.over_ssh("hosts uninstall --all --yes --delete-data", 0).await?;
+        user.cli_over_ssh("hosts uninstall --all --yes --delete-data", 0).await?;
         for host in 0..4 {
-            let left = leftovers(user, host)?;
-            ensure!(left.is_empty(), "h{}: {left}", host + 1);
+            let remaining = leftovers(user, host)?;
+            ensure!(remaining.is_empty(), "h{}: {remaining}", host + 1);
         }
-        ensure!(!user.home.join(FOLDER).exists());
+        ensure!(!user.home.join(SETUP_DIR).exists());
         Ok(())
     })
     .await
 }
 
-async fn configure(user: &Workstation, load: &SiteLoad) -> Result<()> {
+async fn assert_configure_applies(user: &Workstation, load: &SiteLoad) -> Result<()> {
     fs::write(user.home.join("site.toml"), "[metrics]\nlisten = '127.0.0.1:7401'\n")?;
     let before = user.snapshot()?;
     assert_contains(
-        &user.over_ssh("hosts configure site.toml --dry-run", 0).await?,
+        &user.cli_over_ssh("hosts configure site.toml --dry-run", 0).await?,
         &["h1, h2, h3:", "+ metrics.listen"],
     )?;
     ensure!(user.snapshot()? == before, "the dry run made changes");
-    user.over_ssh("hosts configure site.toml", 0).await?;
+    user.cli_over_ssh("hosts configure site.toml", 0).await?;
     for host in 0..3 {
         user.shell(host, "curl -fsS --noproxy '*' http://127.0.0.1:7401/metrics")?;
     }
-    load.check("a new configuration", 0)
+    load.assert_no_failures("a new configuration", 0)
 }
 
-async fn upgrade(user: &Workstation, load: &SiteLoad) -> Result<()> {
-    failed_upgrade(user).await?;
+async fn assert_upgrade_and_downgrade(user: &Workstation, load: &SiteLoad) -> Result<()> {
+    assert_failed_upgrade_reverts(user).await?;
     let downgrade =
         format!("hosts upgrade --programs {}", Released::LAST.agent()?.with_file_name("").display());
-    user.over_ssh("hosts upgrade --host h3", 0).await?;
-    assert_contains(&user.over_ssh(&downgrade, 5).await?, &["--downgrade"])?;
+    user.cli_over_ssh("hosts upgrade --host h3", 0).await?;
+    assert_contains(&user.cli_over_ssh(&downgrade, 5).await?, &["--downgrade"])?;
     assert_contains(
-        &user.over_ssh(&format!("{downgrade} --downgrade"), 0).await?,
+        &user.cli_over_ssh(&format!("{downgrade} --downgrade"), 0).await?,
         &["h3 runs deployinatord 0.4.0"],
     )?;
 
     let leader = cluster(user).await?["leader"].as_str().context("missing leader")?.to_owned();
-    let output = user.over_ssh("hosts upgrade", 0).await?;
+    let output = user.cli_over_ssh("hosts upgrade", 0).await?;
     let last = output.lines().rfind(|line| line.contains(": upgrading")).unwrap_or_default();
     assert_contains(last, &[&format!("{leader} (the leader)")])?;
     ensure!(output.matches(concat!("runs deployinatord ", env!("CARGO_PKG_VERSION"))).count() == 3);
@@ -115,17 +119,17 @@ async fn upgrade(user: &Workstation, load: &SiteLoad) -> Result<()> {
     })
     .await?;
     let upgraded = user.snapshot()?;
-    assert_contains(&user.over_ssh("hosts upgrade", 0).await?, &["h3 already has these programs"])?;
+    assert_contains(&user.cli_over_ssh("hosts upgrade", 0).await?, &["h3 already has these programs"])?;
     ensure!(user.snapshot()? == upgraded, "a repeated run made changes");
 
-    let output = user.over_ssh(&format!("{downgrade} --downgrade"), 5).await?;
+    let output = user.cli_over_ssh(&format!("{downgrade} --downgrade"), 5).await?;
     assert_contains(&output, &["cannot run in this fleet, which is at level"])?;
     ensure!(user.snapshot()? == upgraded, "a refused run made changes");
-    load.check("an upgrade, a downgrade and a failed upgrade", 0)
+    load.assert_no_failures("an upgrade, a downgrade and a failed upgrade", 0)
 }
 
-/// On h2, only the old agent comes up.
-async fn failed_upgrade(user: &Workstation) -> Result<()> {
+/// Makes the new agent fail to start on h2, and asserts that the upgrade restores the old programs.
+async fn assert_failed_upgrade_reverts(user: &Workstation) -> Result<()> {
     const DROP_IN: &str = "/etc/systemd/system/deployinatord.service.d";
     let start = "deployinatord --version | grep -qF 0.4.0 && exec deployinatord run; sleep 0.5; exit 1";
     let unit = format!("[Service]\\nExecStart=\\nExecStart=/bin/sh -c \"{start}\"\\n");
@@ -134,7 +138,7 @@ async fn failed_upgrade(user: &Workstation) -> Result<()> {
         &format!("mkdir -p {DROP_IN}; printf '{unit}' > {DROP_IN}/fail.conf; systemctl daemon-reload"),
     )?;
     assert_contains(
-        &user.over_ssh("hosts upgrade --host h2", 1).await?,
+        &user.cli_over_ssh("hosts upgrade --host h2", 1).await?,
         &["the agent exited", "its old programs again"],
     )?;
     let state = user
@@ -143,14 +147,14 @@ async fn failed_upgrade(user: &Workstation) -> Result<()> {
     user.shell(1, &format!("rm {DROP_IN}/fail.conf; systemctl daemon-reload")).map(drop)
 }
 
-async fn renew(user: &Workstation, load: &SiteLoad) -> Result<()> {
+async fn assert_certificates_renew(user: &Workstation, load: &SiteLoad) -> Result<()> {
     let key = || user.shell(0, "cat /etc/deployinator/tls/tls.key");
-    let stored = user.home.join(FOLDER).join("hosts/h1");
+    let stored = user.home.join(SETUP_DIR).join("hosts/h1");
     let old = key()?;
     // A fleet that 0.3.0 set up still has its hosts' keys here.
     fs::write(stored.join("tls.key"), &old)?;
     let stale = fs::read(stored.join("tls.crt"))?;
-    user.over_ssh("ca renew", 0).await?;
+    user.cli_over_ssh("ca renew", 0).await?;
     ensure!(key()? != old && !stored.join("tls.key").exists());
 
     let on_host = user.hosts[0].disk.join("etc/tls/tls.crt");
@@ -158,24 +162,27 @@ async fn renew(user: &Workstation, load: &SiteLoad) -> Result<()> {
         async || Some(user.shell(0, "deployinator status").ok()?.contains("does not match tls.crt"));
     fs::write(&on_host, stale)?;
     poll_until("status reports the mismatch", async || mismatch().await?.then_some(())).await?;
-    // The recipe of 0.3.0, now without the key.
-    user.cli(&format!("ca host h1 --ca {FOLDER}/ca --into {FOLDER}/hosts"), 0).await?;
-    let recipe = fs::read(stored.join("tls.crt"))?;
+    // The command that the 0.3.0 docs give, which must also work without the host's key.
+    user.cli(&format!("ca host h1 --ca {SETUP_DIR}/ca --into {SETUP_DIR}/hosts"), 0).await?;
+    let previous_certificate = fs::read(stored.join("tls.crt"))?;
     user.cli("ca host h1", 0).await?;
-    ensure!(fs::read(stored.join("tls.crt"))? != recipe, "without ./ca, the CA of setup is used");
+    ensure!(
+        fs::read(stored.join("tls.crt"))? != previous_certificate,
+        "without ./ca, the CA of setup is used"
+    );
     fs::copy(stored.join("tls.crt"), &on_host)?;
     poll_until("the notice ends", async || (!mismatch().await?).then_some(())).await?;
-    load.check("new certificates", 0)
+    load.assert_no_failures("new certificates", 0)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_configure_restores_the_previous_file() -> Result<()> {
     run_scenario(3, async |user: &mut Workstation| {
         let user = &*user;
-        user.setup(&format!("h1 h2 {WEB}"), 0).await?;
+        user.setup(&format!("h1 h2 {WEB_ARGS}"), 0).await?;
         user.setup("h3 --only --service worker", 0).await?;
         let write = |text: &str| fs::write(user.home.join("mine.toml"), text);
-        // Only the agent on h2 can find this fault.
+        // With its TLS key missing, h2 fails the configuration check on the host, although the file is valid.
         user.shell(1, "mv /etc/deployinator/tls/tls.key /root/")?;
         let before = user.snapshot()?;
         let file = |host| user.shell(host, "cat /etc/deployinator/mine.toml").ok();
@@ -186,7 +193,7 @@ async fn failed_configure_restores_the_previous_file() -> Result<()> {
         ] {
             write(text)?;
             assert_contains(
-                &user.over_ssh("hosts configure mine.toml", 5).await?,
+                &user.cli_over_ssh("hosts configure mine.toml", 5).await?,
                 &[cause, "no host was changed"],
             )?;
         }
@@ -194,10 +201,10 @@ async fn failed_configure_restores_the_previous_file() -> Result<()> {
         user.shell(1, "mv /root/tls.key /etc/deployinator/tls/")?;
 
         write("service.web.run = false")?;
-        user.over_ssh("hosts configure mine.toml --service web", 0).await?;
+        user.cli_over_ssh("hosts configure mine.toml --service web", 0).await?;
         ensure!(file(1).is_some() && file(2).is_none());
 
-        // Only the agent's start on h2 fails with this file.
+        // Make h2's agent fail to start if `mine.toml` mentions metrics. The configuration check still passes.
         let condition =
             "[Service]\\nExecStartPre=/bin/sh -c \"! grep -qs metrics /etc/deployinator/mine.toml\"\\n";
         let drop_in = "/etc/systemd/system/deployinatord.service.d";
@@ -206,32 +213,32 @@ async fn failed_configure_restores_the_previous_file() -> Result<()> {
             &format!("mkdir {drop_in}; printf '{condition}' > {drop_in}/fail.conf; systemctl daemon-reload"),
         )?;
         write("metrics.listen = '127.0.0.1:7401'")?;
-        let output = user.over_ssh("hosts configure mine.toml", 1).await?;
+        let output = user.cli_over_ssh("hosts configure mine.toml", 1).await?;
         assert_contains(&output, &["h2 has its old configuration again", "these keep the new one: h1"])?;
         ensure!(file(1).as_deref() == Some("service.web.run = false") && file(2).is_none());
         user.shell(1, "deployinator cluster show")?;
 
-        user.over_ssh("hosts configure mine.toml --remove", 0).await?;
+        user.cli_over_ssh("hosts configure mine.toml --remove", 0).await?;
         ensure!((0..3).all(|host| file(host).is_none()));
 
         user.shell(2, "mv /usr/local/bin/deployinator* /usr/bin/")?;
-        assert_contains(&user.over_ssh("hosts upgrade", 0).await?, &["h3 keeps", "from a package"])?;
+        assert_contains(&user.cli_over_ssh("hosts upgrade", 0).await?, &["h3 keeps", "from a package"])?;
         user.shell(2, "test ! -e /usr/local/bin/deployinatord")?;
-        hand_over(user).await
+        assert_admin_handover(user).await
     })
     .await
 }
 
 /// Adds bob, who takes over the fleet and removes ann.
-async fn hand_over(user: &Workstation) -> Result<()> {
-    assert_contains(&user.over_ssh("people add bob --role admin", 64).await?, &["people join"])?;
+async fn assert_admin_handover(user: &Workstation) -> Result<()> {
+    assert_contains(&user.cli_over_ssh("people add bob --role admin", 64).await?, &["people join"])?;
     let request = user.cli_as("bob", "people join", 0).await?;
     let command = request
         .split('`')
         .find_map(|it| it.strip_prefix("deployinator "))
         .context("missing command in the output")?;
-    user.over_ssh(command, 0).await?;
-    let invitation = format!("{FOLDER}/people/bob/prod-bob.json");
+    user.cli_over_ssh(command, 0).await?;
+    let invitation = format!("{SETUP_DIR}/people/bob/prod-bob.json");
     ensure!(!fs::read_to_string(user.home.join(&invitation))?.contains("PRIVATE"));
     assert_contains(
         &user.cli_as("eve", &format!("people join {invitation}"), 5).await?,
@@ -241,25 +248,25 @@ async fn hand_over(user: &Workstation) -> Result<()> {
     assert_contains(&user.cli_as("bob", "whoami", 0).await?, &["bob", "deployer"])?;
 
     user.cli("ca person ci", 0).await?;
-    let as_job = format!("whoami --tls {FOLDER}/people/ci");
+    let as_job = format!("whoami --tls {SETUP_DIR}/people/ci");
     assert_contains(&user.cli(&as_job, 5).await?, &["ask an admin"])?;
-    user.over_ssh("people add ci --role viewer", 0).await?;
+    user.cli_over_ssh("people add ci --role viewer", 0).await?;
     assert_contains(&user.cli(&as_job, 0).await?, &["ci, viewer"])?;
 
-    user.over_ssh("people add bob --role deployer --service web", 0).await?;
-    let changed = user.over_ssh("people add bob --role operator", 0).await?;
+    user.cli_over_ssh("people add bob --role deployer --service web", 0).await?;
+    let changed = user.cli_over_ssh("people add bob --role operator", 0).await?;
     assert_contains(&changed, &["role operator of web", "before: deployer of web"])?;
-    user.over_ssh("people add bob --role admin --all-services", 0).await?;
+    user.cli_over_ssh("people add bob --role admin --all-services", 0).await?;
     assert_contains(
-        &user.over_ssh("ca renew", 0).await?,
+        &user.cli_over_ssh("ca renew", 0).await?,
         &["prod-bob.json", "ann: your certificate is renewed"],
     )?;
     user.cli_as("bob", &format!("people join {invitation}"), 0).await?;
-    assert_contains(&user.over_ssh("people remove ann", 5).await?, &["lock yourself out"])?;
-    user.cli_as("bob", &format!("fleets add prod --from {FOLDER} --dry-run"), 0).await?;
+    assert_contains(&user.cli_over_ssh("people remove ann", 5).await?, &["lock yourself out"])?;
+    user.cli_as("bob", &format!("fleets add prod --from {SETUP_DIR} --dry-run"), 0).await?;
     assert_contains(&user.cli_as("bob", &format!("people remove ann {SSH}"), 5).await?, &["--from FOLDER"])?;
-    let takeover = format!("fleets add prod --from {FOLDER}");
-    let folder = user.home.join("bob").join(FOLDER);
+    let takeover = format!("fleets add prod --from {SETUP_DIR}");
+    let folder = user.home.join("bob").join(SETUP_DIR);
     fs::create_dir_all(&folder)?;
     let lock = fs::File::create(folder.join("lock"))?;
     lock.lock()?;
@@ -275,9 +282,9 @@ async fn hand_over(user: &Workstation) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn uninstall_spares_a_replacement_and_works_without_a_majority() -> Result<()> {
+async fn uninstall_keeps_a_replacement_and_works_without_a_majority() -> Result<()> {
     run_scenario(3, async |user: &mut Workstation| {
-        user.setup(&format!("h1 h2 {WEB}"), 0).await?;
+        user.setup(&format!("h1 h2 {WEB_ARGS}"), 0).await?;
         // The third machine takes over the name of the host that is not the voter.
         let old = usize::from(cluster(user).await?["leader"] == "h1");
         let name = format!("h{}", old + 1);
@@ -289,19 +296,19 @@ async fn uninstall_spares_a_replacement_and_works_without_a_majority() -> Result
         user.setup(&name, 0).await?;
 
         user.shell(old, "mkdir -p /var/lib/deployinator/data/share; mount -t tmpfs tmpfs /var/lib/deployinator/data/share; touch /var/lib/deployinator/data/share/file")?;
-        let output = user.over_ssh(&format!("hosts uninstall root@{old_address} --yes --delete-data"), 0).await?;
+        let output = user.cli_over_ssh(&format!("hosts uninstall root@{old_address} --yes --delete-data"), 0).await?;
         assert_contains(&output, &["keeps /var/lib/deployinator/data"])?;
         user.shell(old, "test -e /var/lib/deployinator/data/share/file; test ! -e /usr/local/bin/deployinatord")?;
         ensure!(cluster(user).await?["hosts"].as_array().is_some_and(|hosts| hosts.len() == 2));
 
         user.shell(1 - old, "systemctl stop deployinatord")?;
         user.hosts[1 - old].power_off();
-        assert_contains(&user.over_ssh("hosts uninstall --all --yes --delete-data", 1).await?, &["not uninstalled: h"])?;
-        let left = leftovers(user, 2)?;
-        ensure!(left.is_empty(), "{left}");
-        ensure!(user.home.join(FOLDER).join("ca/ca.key").exists());
+        assert_contains(&user.cli_over_ssh("hosts uninstall --all --yes --delete-data", 1).await?, &["not uninstalled: h"])?;
+        let remaining = leftovers(user, 2)?;
+        ensure!(remaining.is_empty(), "{remaining}");
+        ensure!(user.home.join(SETUP_DIR).join("ca/ca.key").exists());
         user.hosts[2].power_off();
-        assert_contains(&user.over_ssh("hosts uninstall --all --yes", 1).await?, &["no host was uninstalled"])?;
+        assert_contains(&user.cli_over_ssh("hosts uninstall --all --yes", 1).await?, &["no host was uninstalled"])?;
         Ok(())
     })
     .await

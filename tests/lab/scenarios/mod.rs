@@ -37,7 +37,7 @@ use demo::{failure::panics, releases::Recipe};
 use serde_json::Value;
 
 use crate::{
-    fleet::{Lab, WEB, instance},
+    fleet::{Lab, WEB, instance_id},
     layout::Layout,
 };
 
@@ -47,8 +47,8 @@ const POLICY: &str = "max_unavailable = 1\ncanary = 1\nsoak = \"1s\"\n[deadlines
 const SOAK: Duration = Duration::from_secs(1);
 /// Short waits, two slots.
 const TWO_SLOTS: &str = "max_unavailable = 2\ncanary = 1\nsoak = \"1s\"\n[deadlines]\nhealthy = \"10s\"\n";
-/// For a fixture's initial release; `userdata` and `first_boot` test first releases. The soak lets the balancer catch
-/// up.
+/// Deploys a fixture's initial release to all hosts at once, to save time. Normal first rollouts are tested in
+/// `userdata` and `first_boot`. The soak gives the balancer time to see the new targets.
 const ALL_AT_ONCE: &str = "max_unavailable = 9\ncanary = 9\nsoak = \"2s\"\n[deadlines]\nhealthy = \"30s\"\n";
 
 /// Runs a scenario on five hosts that serve release 1. Prints the agents' logs if it fails.
@@ -59,7 +59,7 @@ async fn run_scenario(scenario: impl AsyncFnOnce(&mut Lab) -> Result<()>) -> Res
 /// Like [`run_scenario`], with a custom layout whose first service serves release 1.
 async fn run_with_layout(layout: Layout, scenario: impl AsyncFnOnce(&mut Lab) -> Result<()>) -> Result<()> {
     run_unbooted(layout, async |lab: &mut Lab| {
-        lab.form().await?;
+        lab.form_cluster().await?;
         let first = lab.release(&Recipe::good("release-1"))?;
         push_expecting(lab, &first, ALL_AT_ONCE, 0).await?;
         run_ok(lab, &["policy", "set", &lab.policy(POLICY)?.display().to_string(), "--service", WEB]).await?;
@@ -82,8 +82,8 @@ async fn run_unbooted(layout: Layout, scenario: impl AsyncFnOnce(&mut Lab) -> Re
 
 /// Pushes a release, checks the exit code, and returns the output.
 async fn push_expecting(lab: &Lab, path: &str, policy: &str, code: i32) -> Result<String> {
-    let (found, output) = lab.push(path, policy).await?;
-    ensure!(found == code, "the push of {path} exited with {found} instead of {code}: {output}");
+    let (actual, output) = lab.push(path, policy).await?;
+    ensure!(actual == code, "the push of {path} exited with {actual} instead of {code}: {output}");
     Ok(output)
 }
 
@@ -116,20 +116,20 @@ async fn has_host(lab: &Lab, id: &str) -> Result<bool> {
 
 /// Waits for a host whose change is in one of these phases, and returns its index.
 async fn wait_for_phase(lab: &Lab, phases: &[&str]) -> Result<usize> {
-    let found = Cell::new(None);
+    let index = Cell::new(None);
     lab.wait(&format!("a host that is {}", phases.join(" or ")), async |lab: &Lab| {
         let status = lab.status().await?;
         let hosts = service(&status, WEB)?["hosts"].as_array().context("missing hosts")?;
         let in_phase =
             |host: &Value| host["change"]["phase"].as_str().is_some_and(|phase| phases.contains(&phase));
-        found.set(hosts.iter().position(in_phase));
-        Ok(found.get().is_some())
+        index.set(hosts.iter().position(in_phase));
+        Ok(index.get().is_some())
     })
     .await?;
-    found.get().context("no host found")
+    index.get().context("no host found")
 }
 
-/// Waits for a host that is out for its change.
+/// Waits for a host that holds a rollout slot, and returns its index.
 async fn wait_for_holder(lab: &Lab) -> Result<usize> {
     wait_for_phase(lab, &["draining", "stopping", "starting", "probing", "joining", "soaking"]).await
 }
@@ -155,7 +155,7 @@ async fn wait_for_release_on(lab: &Lab, name: &str, release: &str) -> Result<()>
 
 /// Waits until the balancer reports a host healthy, even if its agent is partitioned.
 async fn wait_until_in_service(lab: &Lab, host: usize) -> Result<()> {
-    let name = instance(lab.hosts[host].number);
+    let name = instance_id(lab.hosts[host].number);
     lab.wait(&format!("{name} in service"), async |lab: &Lab| {
         let targets = lab.cloud.targets(WEB).await?;
         Ok(targets.iter().any(|target| target.id == name && target.state == "healthy"))

@@ -1,6 +1,6 @@
 //! Follows the guide "NixOS on AWS" with `terraform/examples/nixos`, and then replaces every host under load.
 //!
-//! The example's own: its Terraform configuration, userdata, NixOS configuration, application, smoke test, and the
+//! Taken from the example: its Terraform configuration, userdata, NixOS configuration, application, smoke test, and the
 //! workflow's last two steps.
 //!
 //! Stand-ins: fakeaws for AWS, a mock for Terraform's provider, and an HTTP cache for the S3 bucket. `nixos/tests`
@@ -25,7 +25,7 @@ use serde_json::Value;
 use self::{
     commands::{Engineer, Workflow},
     group::Group,
-    terraform::Applied,
+    terraform::TerraformState,
 };
 use super::{run_unbooted, userdata};
 use crate::{
@@ -47,11 +47,11 @@ async fn example_deploys_and_survives_host_replacement() -> Result<()> {
 }
 
 async fn follow_the_guide(lab: &mut Lab) -> Result<()> {
-    let applied = Applied::apply(lab).await?;
-    let target_group = applied.target_group()?;
+    let terraform = TerraformState::apply(lab).await?;
+    let target_group = terraform.target_group()?;
     lab.cloud.put_group(WEB, &target_group).await?;
     lab.cloud
-        .allow(Some(&applied.host_permissions()?.iter().map(String::as_str).collect::<Vec<_>>()))
+        .allow(Some(&terraform.host_permissions()?.iter().map(String::as_str).collect::<Vec<_>>()))
         .await?;
     publish_system(lab).await?;
     let first = build(lab, "1.0.0", false)?;
@@ -61,8 +61,8 @@ async fn follow_the_guide(lab: &mut Lab) -> Result<()> {
     let last = build(lab, "1.2.0", false)?;
 
     // The launch hook completes without a release.
-    let group = Group::create(lab, &applied).await?;
-    group.reach_size(lab).await?;
+    let group = Group::create(lab, &terraform).await?;
+    group.wait_for_capacity(lab).await?;
     for host in 0..lab.hosts.len() {
         userdata::wait_for_console(lab, host, "deployinator: this host has joined its cluster").await?;
     }
@@ -77,30 +77,30 @@ async fn follow_the_guide(lab: &mut Lab) -> Result<()> {
         engineer.run(lab, line).await?;
     }
     workflow.deploy(lab, &first).await?;
-    expect_version(lab, &engineer, &group, "1.0.0").await?;
+    assert_version(lab, &engineer, &group, "1.0.0").await?;
 
     lab.cloud.reset(WEB).await?;
     let load = start_load(lab);
     let took = workflow.deploy(lab, &update).await?;
     print_time("first update", &group, &target_group, took);
-    expect_version(lab, &engineer, &group, "1.0.1").await?;
+    assert_version(lab, &engineer, &group, "1.0.1").await?;
 
     // The smoke test uploads its releases, so they are in no cache.
-    let smoke_test = engineer.start_smoke_test(lab, &applied, &good, &bad)?;
+    let smoke_test = engineer.start_smoke_test(lab, &terraform, &good, &bad)?;
     let report = group.maintain_during(lab, smoke_test).await?;
     report.lines().for_each(|line| println!("figures: smoke test: {line}"));
-    group.reach_size(lab).await?;
+    group.wait_for_capacity(lab).await?;
     let took = workflow.deploy(lab, &last).await?;
     print_time("later update", &group, &target_group, took);
 
     let began = Instant::now();
     group.refresh(lab).await?;
     println!("figures: NixOS example: {:.1} s to replace every host", began.elapsed().as_secs_f64());
-    expect_version(lab, &engineer, &group, "1.2.0").await?;
+    assert_version(lab, &engineer, &group, "1.2.0").await?;
 
     // No remaining host has ever run this release, and all hosts that received its upload are gone.
     engineer.run(lab, "deployinator --fleet shop rollback --service web --service worker --wait").await?;
-    expect_version(lab, &engineer, &group, "1.1.0").await?;
+    assert_version(lab, &engineer, &group, "1.1.0").await?;
 
     let totals = load.stop().await;
     println!("figures: NixOS example: {} requests, {} failed", totals.requests, totals.failed);
@@ -115,7 +115,7 @@ async fn publish_system(lab: &Lab) -> Result<()> {
     let modules = lab.dir().join("nixos-modules");
     fs::create_dir_all(modules.join("virtualisation"))?;
     fs::write(modules.join("virtualisation/amazon-image.nix"), "{ }")?;
-    // The stand-in's switch creates no accounts, so a unit does.
+    // The NixOS stand-in creates no accounts when it activates a system, so add a unit that creates them.
     let module = format!(
         r#"{{ pkgs, ... }}: {{
           imports = [ (import {EXAMPLE}/system/configuration.nix {{ inherit pkgs; modulesPath = "{}"; }}) ];
@@ -145,14 +145,14 @@ fn start_load(lab: &Lab) -> Load {
         short_workers: 4,
         long_workers: 0,
         upload_workers: 0,
-        think: Duration::from_millis(50),
-        ..LoadOptions::new(lab.fronts[WEB])
+        think_time: Duration::from_millis(50),
+        ..LoadOptions::new(lab.frontends[WEB])
     })
 }
 
-/// Checks that the saved fleet shows both services on this version on the group's instances, and that every target has
-/// the secret.
-async fn expect_version(lab: &Lab, engineer: &Engineer, group: &Group, version: &str) -> Result<()> {
+/// Asserts that `status` shows both services running `version` on exactly the group's instances, and that every target
+/// has the secret.
+async fn assert_version(lab: &Lab, engineer: &Engineer, group: &Group, version: &str) -> Result<()> {
     let instances = group.in_service(lab).await?;
     let status = engineer.run(lab, "deployinator --fleet shop status --output json").await?;
     let status: Value = serde_json::from_str(&status).context("parse the status")?;
@@ -168,9 +168,9 @@ async fn expect_version(lab: &Lab, engineer: &Engineer, group: &Group, version: 
         ensure!(has_version && serving == instances, "expected {version} on {instances:?}: {service:#}");
     }
     let expected = format!("shop {version} secret=present\n");
-    // The load balancer takes turns, but other requests are in between.
+    // The load balancer uses round robin, but other requests interleave, so send enough to reach every target.
     for _ in 0..instances.len() * 10 {
-        let (_, body) = tests::http(lab.fronts[WEB], "GET /").await?;
+        let (_, body) = tests::http(lab.frontends[WEB], "GET /").await?;
         ensure!(body == expected, "expected {expected:?}, got {body:?}");
     }
     Ok(())

@@ -16,7 +16,7 @@ use super::{
     wait_until_in_service,
 };
 use crate::{
-    fleet::{AGENT_PORT, Lab, WEB, instance},
+    fleet::{AGENT_PORT, Lab, WEB, instance_id},
     traffic::Traffic,
 };
 
@@ -50,33 +50,33 @@ async fn leader_among(lab: &Lab, hosts: &[usize]) -> Result<usize> {
     let found = Cell::new(None);
     lab.wait("a leader", async |lab: &Lab| {
         let status = status_from(lab, hosts).await?;
-        let leads = |host: &&usize| status["leader"] == instance(number(lab, **host)).as_str();
-        found.set(hosts.iter().find(leads).copied().filter(|_| status["stale"].is_null()));
+        let is_leader = |host: &&usize| status["leader"] == instance_id(number(lab, **host)).as_str();
+        found.set(hosts.iter().find(is_leader).copied().filter(|_| status["stale"].is_null()));
         Ok(found.get().is_some())
     })
     .await?;
     found.get().context("missing leader")
 }
 
-/// Waits for a hold that names the silent host: as a silent holder or, if its change is done, as unavailable.
+/// Waits for a hold that names the silent host: `host_silent` if the host holds a slot, or else `budget_spent`.
 async fn wait_for_hold_on(lab: &Lab, hosts: &[usize], silent: usize) -> Result<()> {
-    let name = instance(number(lab, silent));
+    let name = instance_id(number(lab, silent));
     lab.wait(&format!("a hold that names {name}"), async |lab: &Lab| {
         let status = status_from(lab, hosts).await?;
         let holds = status["services"][0]["holds"].as_array().context("missing holds")?;
-        let names = |hold: &Value| match hold["name"].as_str() {
+        let mentions_host = |hold: &Value| match hold["name"].as_str() {
             Some("host_silent") => hold["host"] == name.as_str(),
             Some("budget_spent") => hold["text"].as_str().is_some_and(|text| text.contains(&name)),
             _ => false,
         };
         let fresh = status["stale"].is_null();
-        ensure!(fresh && holds.iter().any(names), "fresh: {fresh}, holds: {holds:?}");
+        ensure!(fresh && holds.iter().any(mentions_host), "fresh: {fresh}, holds: {holds:?}");
         Ok(true)
     })
     .await
 }
 
-/// Waits for a host that is out for its change and does not lead.
+/// Waits until a host other than `leader` holds a rollout slot, and returns its index.
 async fn wait_for_holder_except(lab: &Lab, leader: usize) -> Result<usize> {
     let found = Cell::new(leader);
     lab.wait("a host that is out and does not lead", async |lab: &Lab| {
@@ -96,8 +96,8 @@ async fn rollout_waits_for_isolated_leader_or_slot_holder() -> Result<()> {
         let began = Instant::now();
         start_rollout(lab, "cut-off").await?;
         wait_for_holder(lab).await?;
-        // Isolate the leader. The others elect a new one, which waits for it. The old one reports stale and refuses
-        // pushes.
+        // Isolate the leader. The others elect a new one, and the rollout waits for the isolated host. The old leader
+        // marks its status as stale, and refuses pushes.
         let leader = leader_among(lab, &all_hosts).await?;
         let rest = all_but(lab, leader);
         lab.net.cut_off(number(lab, leader), &numbers(lab, &rest))?;
@@ -112,7 +112,7 @@ async fn rollout_waits_for_isolated_leader_or_slot_holder() -> Result<()> {
         ensure!(output.status.code() == Some(69), "the isolated leader accepted a push: {output:?}");
         wait_for_hold_on(lab, &rest, leader).await?;
         lab.net.heal()?;
-        // Isolate the holder. It finishes its granted change alone, and the rollout waits for it.
+        // Isolate the slot holder. It finishes its granted change alone, and the rollout waits for it.
         let leader = leader_among(lab, &all_hosts).await?;
         let holder = wait_for_holder_except(lab, leader).await?;
         let rest = all_but(lab, holder);
@@ -121,7 +121,7 @@ async fn rollout_waits_for_isolated_leader_or_slot_holder() -> Result<()> {
         wait_until_in_service(lab, holder).await?;
         lab.net.heal()?;
         wait_for_release(lab, "cut-off").await?;
-        traffic.verify(lab, "leader and holder cut off", lab.hosts.len() - 1, began.elapsed()).await
+        traffic.assert_no_outage(lab, "leader and holder cut off", lab.hosts.len() - 1, began.elapsed()).await
     })
     .await
 }
@@ -143,7 +143,7 @@ async fn one_way_and_flapping_links_fail_no_request() -> Result<()> {
         leader_among(lab, &rest).await?;
         wait_for_hold_on(lab, &rest, leader).await?;
         lab.net.heal()?;
-        // The holder can send, but not receive.
+        // The slot holder can send, but not receive.
         let leader = leader_among(lab, &all_hosts).await?;
         let holder = wait_for_holder_except(lab, leader).await?;
         let rest = all_but(lab, holder);
@@ -167,7 +167,7 @@ async fn one_way_and_flapping_links_fail_no_request() -> Result<()> {
             sleep(Duration::from_millis(700)).await;
         }
         wait_for_release(lab, "one-way").await?;
-        traffic.verify(lab, "one way and flapping", lab.hosts.len() - 1, began.elapsed()).await
+        traffic.assert_no_outage(lab, "one way and flapping", lab.hosts.len() - 1, began.elapsed()).await
     })
     .await
 }
@@ -180,11 +180,11 @@ async fn frame_loss_fails_no_request() -> Result<()> {
         lab.net.set_frame_loss(20)?;
         let lossy = lab.release(&Recipe::good("lossy"))?;
         push_expecting(lab, &lossy, TWO_SLOTS, 0).await?;
-        let lost = lab.net.lost()?;
+        let lost = lab.net.lost_frames()?;
         ensure!(lost > 0, "no frame was lost");
         println!("figures: 20% loss: {lost} frames");
         lab.net.heal()?;
-        traffic.verify(lab, "20% loss", lab.hosts.len() - 2, began.elapsed()).await
+        traffic.assert_no_outage(lab, "20% loss", lab.hosts.len() - 2, began.elapsed()).await
     })
     .await
 }
@@ -199,7 +199,8 @@ async fn high_latency_fails_no_request() -> Result<()> {
         // Traffic between hosts crosses two links.
         let delay = Duration::from_millis(100);
         let numbers = lab.hosts.iter().map(|host| host.number);
-        let slow = numbers.map(|number| lab.net.add_latency(number, delay)).collect::<Result<Vec<_>>>()?;
+        let delayed_links =
+            numbers.map(|number| lab.net.add_latency(number, delay)).collect::<Result<Vec<_>>>()?;
         lab.wait("a delayed connection", async |lab: &Lab| {
             let started = Instant::now();
             TcpStream::connect((lab.hosts[0].address, AGENT_PORT)).await.context("connect")?;
@@ -207,17 +208,17 @@ async fn high_latency_fails_no_request() -> Result<()> {
             Ok(true)
         })
         .await?;
-        // A restarted agent must reconnect, with a handshake and an introduction for each connection.
+        // A restarted agent must reconnect despite the latency. Each connection needs a handshake and authentication.
         lab.hosts[follower].kill_agent()?;
         lab.start_agent(follower)?;
         lab.wait("a restarted agent reaches its leader", async |lab: &Lab| {
             Ok(status_from(lab, &[follower]).await?["stale"].is_null())
         })
         .await?;
-        let slowly = lab.release(&Recipe::good("slowly"))?;
-        push_expecting(lab, &slowly, TWO_SLOTS, 0).await?;
-        drop(slow);
-        traffic.verify(lab, "200 ms from host to host", lab.hosts.len() - 2, began.elapsed()).await
+        let release = lab.release(&Recipe::good("slowly"))?;
+        push_expecting(lab, &release, TWO_SLOTS, 0).await?;
+        drop(delayed_links);
+        traffic.assert_no_outage(lab, "200 ms from host to host", lab.hosts.len() - 2, began.elapsed()).await
     })
     .await
 }

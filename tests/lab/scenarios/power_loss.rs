@@ -9,13 +9,13 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{POLICY, run_scenario, start_rollout_on, wait_for_release};
 use crate::{
-    fleet::{Lab, WAIT_TIMEOUT, WEB, instance},
+    fleet::{Lab, WAIT_TIMEOUT, WEB, instance_id},
     traffic::Traffic,
 };
 
 /// In these steps, the host has no requests in flight and receives none.
 const DRAINED_PHASES: [HostPhase; 3] = [HostPhase::Stopping, HostPhase::Starting, HostPhase::Probing];
-/// In these it may have requests.
+/// In these steps, the host may have requests in flight.
 const SERVING_PHASES: [HostPhase; 3] = [HostPhase::Draining, HostPhase::Joining, HostPhase::Soaking];
 /// The maximum number of rollouts needed to observe every step, as some are short.
 const ROLLOUTS: usize = 3;
@@ -25,7 +25,7 @@ const MAX_FAILED_REQUESTS: u64 = 60;
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A host, and the step that it is in.
-type Hit = (usize, HostPhase);
+type HostStep = (usize, HostPhase);
 
 /// Reads a fresh status over gRPC. The CLI would be too slow for short steps.
 async fn status(lab: &Lab) -> Result<StatusResponse> {
@@ -43,9 +43,13 @@ async fn status(lab: &Lab) -> Result<StatusResponse> {
     anyhow::bail!("no agent returned a fresh status")
 }
 
-/// Waits for a host in one of these steps, or returns `None` if the rollout ends first. There are more steps than
-/// hosts, so a host may be chosen twice, but only for the last step.
-async fn wait_for_next_step(lab: &Lab, steps: &BTreeSet<HostPhase>, hit: &[usize]) -> Result<Option<Hit>> {
+/// Waits for a host in one of these steps, or returns `None` if the rollout ends first. Hosts in `rebooted` are skipped
+/// unless they are soaking: there are more steps than hosts, so one host must lose power twice.
+async fn wait_for_next_step(
+    lab: &Lab,
+    steps: &BTreeSet<HostPhase>,
+    rebooted: &[usize],
+) -> Result<Option<HostStep>> {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let status = status(lab).await;
@@ -59,8 +63,8 @@ async fn wait_for_next_step(lab: &Lab, steps: &BTreeSet<HostPhase>, hit: &[usize
             };
             let hosts = lab.hosts.iter().enumerate();
             let mut found =
-                hosts.filter_map(|(host, machine)| Some((host, step(&instance(machine.number))?)));
-            let found = found.find(|(host, step)| *step == HostPhase::Soaking || !hit.contains(host));
+                hosts.filter_map(|(host, machine)| Some((host, step(&instance_id(machine.number))?)));
+            let found = found.find(|(host, step)| *step == HostPhase::Soaking || !rebooted.contains(host));
             if found.is_some() || web.active.is_none() {
                 return Ok(found);
             }
@@ -69,15 +73,16 @@ async fn wait_for_next_step(lab: &Lab, steps: &BTreeSet<HostPhase>, hit: &[usize
     }
 }
 
-/// Cuts a host's power, and returns how many requests failed until the balancer noticed. A host without requests
-/// vanishes silently. Otherwise its connections are reset, so that the failures can be counted at once.
-async fn lose_power(lab: &mut Lab, host: usize, step: HostPhase, traffic: &Traffic) -> Result<u64> {
+/// Cuts a host's power, and returns how many requests failed until the balancer noticed. A drained host's link is taken
+/// down first, so that it sends no TCP resets. A serving host does reset its connections, so that its requests fail at
+/// once and can be counted.
+async fn cut_power(lab: &mut Lab, host: usize, step: HostPhase, traffic: &Traffic) -> Result<u64> {
     let before = traffic.failed();
     if DRAINED_PHASES.contains(&step) {
         lab.net.set_link_down(lab.hosts[host].number, true)?;
     }
     lab.hosts[host].power_off();
-    let name = instance(lab.hosts[host].number);
+    let name = instance_id(lab.hosts[host].number);
     lab.wait(&format!("the balancer sends nothing to {name}"), async |lab: &Lab| {
         let targets = lab.cloud.targets(WEB).await?;
         let serves = |state: &str| state == "healthy" || state == "initial";
@@ -95,14 +100,14 @@ async fn lose_power(lab: &mut Lab, host: usize, step: HostPhase, traffic: &Traff
     Ok(traffic.failed() - before)
 }
 
-/// A release that takes its time to start and to stop, so that its steps can be hit.
+/// A release that starts and stops slowly, so that a test has time to cut power during those steps.
 pub(super) fn slow_recipe(name: &str) -> Result<Recipe> {
     let service = Programs::find()?.service;
-    let first = format!(
+    let prelude = format!(
         "'{}' --start-ms 1500 & child=$!\ntrap 'sleep 1; kill $child; wait $child; exit 0' TERM\nwait $child\nexit 1",
         service.display()
     );
-    Ok(Recipe { first, ..Recipe::good(name) })
+    Ok(Recipe { prelude, ..Recipe::good(name) })
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -111,23 +116,23 @@ async fn host_finishes_its_change_after_power_loss_in_any_step() -> Result<()> {
         let traffic = Traffic::start(lab).await?;
         let began = Instant::now();
         let mut steps: BTreeSet<HostPhase> = SERVING_PHASES.into_iter().chain(DRAINED_PHASES).collect();
-        let mut allowed = 0;
+        let mut expected_failures = 0;
         for round in 1..=ROLLOUTS {
             let name = format!("power-{round}");
             start_rollout_on(lab, WEB, &slow_recipe(&name)?, POLICY).await?;
-            let mut hit = Vec::new();
-            while let Some((host, step)) = wait_for_next_step(lab, &steps, &hit).await? {
-                let lost = lose_power(lab, host, step, &traffic).await?;
+            let mut rebooted = Vec::new();
+            while let Some((host, step)) = wait_for_next_step(lab, &steps, &rebooted).await? {
+                let lost = cut_power(lab, host, step, &traffic).await?;
                 eprintln!("h{} lost its power while {step:?}: {lost} requests", lab.hosts[host].number);
                 ensure!(lost == 0 || SERVING_PHASES.contains(&step), "{lost} requests failed while {step:?}");
                 ensure!(
                     lost <= MAX_FAILED_REQUESTS,
-                    "{lost} requests failed while {step:?}: more than one host had"
+                    "{lost} requests failed while {step:?}: more than one host's power cut can explain"
                 );
-                allowed += lost;
+                expected_failures += lost;
                 lab.net.set_link_down(lab.hosts[host].number, false)?;
                 lab.boot(host)?;
-                hit.push(host);
+                rebooted.push(host);
                 steps.remove(&step);
             }
             wait_for_release(lab, &name).await?;
@@ -136,14 +141,14 @@ async fn host_finishes_its_change_after_power_loss_in_any_step() -> Result<()> {
             }
         }
         ensure!(steps.is_empty(), "no host was observed in {steps:?}");
-        let seen = traffic.stop(lab, "power lost in each step", began.elapsed()).await?;
-        let failed = seen.by_fakeaws.failed + seen.by_haproxy.failed;
-        let reasons = (&seen.by_fakeaws.reasons, &seen.by_haproxy.reasons);
+        let report = traffic.stop(lab, "power lost in each step", began.elapsed()).await?;
+        let failed = report.via_fakeaws.failed + report.via_haproxy.failed;
+        let reasons = (&report.via_fakeaws.reasons, &report.via_haproxy.reasons);
         ensure!(
-            failed == allowed,
-            "{failed} requests failed, {allowed} of them on hosts that lost their power: {reasons:?}"
+            failed == expected_failures,
+            "{failed} requests failed, {expected_failures} of them on hosts that lost their power: {reasons:?}"
         );
-        ensure!(seen.min_in_service >= lab.hosts.len() - 1, "{} hosts were in service", seen.min_in_service);
+        ensure!(report.min_in_service >= lab.hosts.len() - 1, "{} hosts were in service", report.min_in_service);
         Ok(())
     })
     .await

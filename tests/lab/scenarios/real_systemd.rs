@@ -9,8 +9,8 @@ use tests::copy_system_units;
 
 use super::{run_ok, run_with_layout, wait_for_phase, wait_for_release, wait_until_in_service};
 use crate::{
-    fleet::{Lab, WEB, instance},
-    layout::{Layout, SERVICE_PORT, ServiceConfig, instances},
+    fleet::{Lab, WEB, instance_id},
+    layout::{Layout, SERVICE_PORT, ServiceConfig, instance_target_group},
     machine::MachineOptions,
     traffic::{Traffic, TrafficReport},
 };
@@ -30,7 +30,7 @@ struct Process {
 }
 
 impl Process {
-    fn of(lab: &Lab, host: usize) -> Result<Self> {
+    fn find(lab: &Lab, host: usize) -> Result<Self> {
         let pids = lab.hosts[host].pids_of("demo-service --start-ms")?;
         ensure!(pids.len() == 1, "expected one service process, found {pids:?}");
         let pid = pids[0];
@@ -72,57 +72,59 @@ async fn install(lab: &mut Lab) -> Result<usize> {
 }
 
 /// The service's process during the drain. By then, the restarted agent has adopted it.
-async fn draining(lab: &Lab, host: usize) -> Result<Process> {
-    let found = wait_for_phase(lab, &["draining"]).await?;
-    ensure!(found == host, "h{} drains", lab.hosts[found].number);
-    Process::of(lab, host)
+async fn process_during_drain(lab: &Lab, host: usize) -> Result<Process> {
+    let draining_host = wait_for_phase(lab, &["draining"]).await?;
+    ensure!(draining_host == host, "h{} drains", lab.hosts[draining_host].number);
+    Process::find(lab, host)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn service_survives_agent_restart_and_host_reboot() -> Result<()> {
     let extra_config = format!("limits = {{ open_files = {OPEN_FILES}, memory_bytes = {MEMORY_BYTES} }}\n");
-    let services =
-        vec![ServiceConfig { extra_config, ..ServiceConfig::behind(WEB, SERVICE_PORT, instances()) }];
+    let services = vec![ServiceConfig {
+        extra_config,
+        ..ServiceConfig::balanced(WEB, SERVICE_PORT, instance_target_group())
+    }];
     run_with_layout(Layout { hosts: 2, services, ..Layout::default() }, async |lab: &mut Lab| {
         let host = install(lab).await?;
-        let name = instance(lab.hosts[host].number);
+        let name = instance_id(lab.hosts[host].number);
         let traffic = Traffic::start(lab).await?;
         let began = Instant::now();
-        let before = Process::of(lab, host)?;
+        let before = Process::find(lab, host)?;
         ensure!(before.limits.contains(&OPEN_FILES.to_string()), "the limits were not applied: {before:?}");
         run_on_host(lab, host, "systemctl", &["restart", "deployinatord"])?;
         // A planned reboot, with a drain first.
         let drain = ["hosts", "drain", &name, "--wait"];
-        let ((), after) = tokio::try_join!(run_ok(lab, &drain), draining(lab, host))?;
+        let ((), after) = tokio::try_join!(run_ok(lab, &drain), process_during_drain(lab, host))?;
         ensure!(after == before, "the restart of the agent changed the service: {before:?}, now {after:?}");
         lab.hosts[host].reboot()?;
         run_ok(lab, &["hosts", "admit", &name, "--wait"]).await?;
-        traffic.verify(lab, "systemd", lab.hosts.len() - 1, began.elapsed()).await?;
+        traffic.assert_no_outage(lab, "systemd", lab.hosts.len() - 1, began.elapsed()).await?;
         // The service also returns after a reboot without a drain.
         lab.hosts[host].reboot()?;
         wait_until_in_service(lab, host).await?;
         wait_for_release(lab, "release-1").await?;
-        default_kill_mode_fails_requests(lab, host).await
+        assert_default_kill_mode_fails_requests(lab, host).await
     })
     .await
 }
 
-/// The control: with the default `KillMode`, restarting the agent kills the service.
-async fn default_kill_mode_fails_requests(lab: &Lab, host: usize) -> Result<()> {
+/// Negative control: with the default `KillMode`, restarting the agent kills the service.
+async fn assert_default_kill_mode_fails_requests(lab: &Lab, host: usize) -> Result<()> {
     let folder = lab.hosts[host].units().join("deployinatord.service.d");
     fs::create_dir_all(&folder).context("create a folder for settings")?;
     fs::write(folder.join("control.conf"), "[Service]\nKillMode=control-group\n")
         .context("change the unit")?;
     run_on_host(lab, host, "systemctl", &["daemon-reload"])?;
-    let before = Process::of(lab, host)?;
+    let before = Process::find(lab, host)?;
     let traffic = Traffic::start(lab).await?;
     let began = Instant::now();
     run_on_host(lab, host, "systemctl", &["restart", "deployinatord"])?;
     lab.wait("another process of the service", async |lab: &Lab| {
-        Ok(Process::of(lab, host)?.pid != before.pid)
+        Ok(Process::find(lab, host)?.pid != before.pid)
     })
     .await?;
-    let TrafficReport { by_fakeaws, by_haproxy, .. } =
+    let TrafficReport { via_fakeaws: by_fakeaws, via_haproxy: by_haproxy, .. } =
         traffic.stop(lab, "systemd, control", began.elapsed()).await?;
     let failed = by_fakeaws.failed + by_haproxy.failed;
     ensure!(failed > 0, "the service was ended without a drain, and no request failed");

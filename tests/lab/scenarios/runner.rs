@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     builder::expression,
-    fleet::{Lab, instance},
+    fleet::{Lab, instance_id},
     github::{GitHub, REFUSAL, TOKEN},
     layout::{Layout, ServiceConfig},
     machine::MachineOptions,
@@ -63,7 +63,7 @@ async fn install(lab: &mut Lab, github: SocketAddr) -> Result<usize> {
     let options =
         MachineOptions { systemd: Some(Programs::find()?), environment, ..MachineOptions::default() };
     let host = lab.launch(options).await?;
-    lab.cloud.set_tags(&instance(lab.hosts[host].number), &Default::default()).await?;
+    lab.cloud.set_tags(&instance_id(lab.hosts[host].number), &Default::default()).await?;
     lab.hosts[host].power_on()?;
     let dir = lab.dir().display();
     let cache = &lab.cache.url;
@@ -100,31 +100,33 @@ async fn builder_retries_registration_and_publishes_a_release() -> Result<()> {
 
 async fn register_and_publish(lab: &mut Lab) -> Result<()> {
     let programs = Programs::find()?;
-    let runs = lab.dir().join("migrations");
-    let folder = releases::write(lab.dir(), &Recipe::good("release-1"), &programs.service, &runs)?;
+    let migration_log = lab.dir().join("migrations");
+    let folder = releases::write(lab.dir(), &Recipe::good("release-1"), &programs.service, &migration_log)?;
     let job = format!("nix-build -E '{}'\ndeployinator-publish ./result\n", expression("release-1", &folder));
     let github = SocketAddr::from((LAB_ADDRESS, 8093));
-    let stand_in = GitHub::start(github, job).await?;
+    let fake_github = GitHub::start(github, job).await?;
 
-    let secret = async |name: &str, value: Vec<u8>| lab.cloud.put_object("ssm", name, value).await;
-    secret("/builder/github-token", b"github_pat_expired".to_vec()).await?;
-    secret("/builder/signing-key", lab.builder.secret_key()?).await?;
+    let put_secret = async |name: &str, value: Vec<u8>| lab.cloud.put_object("ssm", name, value).await;
+    put_secret("/builder/github-token", b"github_pat_expired".to_vec()).await?;
+    put_secret("/builder/signing-key", lab.builder.secret_key()?).await?;
     lab.cloud.put_object(BUCKET, "another", Vec::new()).await.context("create a bucket")?;
     let builder = install(lab, github).await?;
     lab.boot(0)?;
-    lab.wait("another try of the runner", async |lab: &Lab| Ok(count_in_console(lab, builder, REFUSAL) > 1))
-        .await?;
+    lab.wait("the runner to retry its registration", async |lab: &Lab| {
+        Ok(count_in_console(lab, builder, REFUSAL) > 1)
+    })
+    .await?;
     lab.cloud.put_object("ssm", "/builder/github-token", TOKEN.into()).await?;
     wait_for_console(lab, builder, "published ").await?;
 
-    // The hosts accept only releases signed with that key.
+    // The hosts accept only signed releases, so this also shows that the builder used its signing key.
     wait_for_release(lab, "release-1").await?;
-    let began = stand_in.taken().context("no runner took the job")?;
+    let began = fake_github.job_taken_at().context("no runner took the job")?;
     println!(
         "figures: builder: {:.1} s from the job's beginning to completed",
         began.elapsed().as_secs_f64()
     );
-    let from = &history(lab).await?[0]["provenance"]["ci_run"];
-    ensure!(from == "https://github.com/acme/web/actions/runs/7", "it was pushed by {from}");
+    let ci_run = &history(lab).await?[0]["provenance"]["ci_run"];
+    ensure!(ci_run == "https://github.com/acme/web/actions/runs/7", "it was pushed by {ci_run}");
     Ok(())
 }

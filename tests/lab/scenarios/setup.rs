@@ -13,7 +13,7 @@ use crate::{
     workstation::{Workstation, run_scenario},
 };
 
-const WEB: &str = "--service web --port 8080 --probe /healthz";
+const WEB_ARGS: &str = "--service web --port 8080 --probe /healthz";
 const WEB_FILE: &str = "/etc/deployinator/40-service-web.toml";
 const LOCAL_STATE: &str = ".config/deployinator/setup/prod";
 const PAGE: &str = "only the client had this";
@@ -32,8 +32,8 @@ fn page(user: &Workstation, host: usize) -> Result<String> {
 
 /// The id of the cluster that a host is in.
 fn cluster_of(user: &Workstation, host: usize) -> Result<Value> {
-    let shown: Value = serde_json::from_str(&user.shell(host, "deployinator cluster show --output json")?)?;
-    Ok(shown["cluster"].clone())
+    let output: Value = serde_json::from_str(&user.shell(host, "deployinator cluster show --output json")?)?;
+    Ok(output["cluster"].clone())
 }
 
 async fn push(user: &Workstation) -> Result<()> {
@@ -51,11 +51,14 @@ async fn push(user: &Workstation) -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn bare_hosts_serve_a_local_folder_after_setup_and_push() -> Result<()> {
     run_scenario(4, async |user: &mut Workstation| {
-        let command = format!("root@h1 root@h2 h3 {WEB}");
-        let bare = user.snapshot()?;
+        let command = format!("root@h1 root@h2 h3 {WEB_ARGS}");
+        let initial_snapshot = user.snapshot()?;
         let plan = user.setup(&format!("{command} --dry-run"), 0).await?;
         assert_contains(&plan, &["create a CA", "create the account web", WEB_FILE])?;
-        ensure!(user.snapshot()? == bare && !user.home.join(".config").exists(), "the dry run made changes");
+        ensure!(
+            user.snapshot()? == initial_snapshot && !user.home.join(".config").exists(),
+            "the dry run made changes"
+        );
 
         let started = Instant::now();
         let output = user.setup(&command, 0).await?;
@@ -114,55 +117,62 @@ async fn add_host_after_edits(user: &Workstation) -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn setup_refuses_an_unsuitable_host_before_it_changes_any() -> Result<()> {
     run_scenario(1, async |user: &mut Workstation| {
-        // h2 has an unknown key, h3 reports a 32-bit processor, and h9 does not exist.
+        // h2 has an unknown SSH host key, h3 reports a 32-bit processor, and h9 does not exist.
         let unknown = user.boot("env").await?;
         let other_processor = user.boot("linux32").await?;
         user.trust(other_processor)?;
         write_programs_for_a_newer_glibc(user)?;
         user.shell(unknown, "mount -t tmpfs -o size=1m tmpfs /usr/local/bin")?;
         let user = &*user;
-        let bare = user.snapshot()?;
-        let refused = async |arguments: &str, code, parts: &[&str]| {
-            let output = user.setup(&format!("root@h1 {arguments} {WEB}"), code).await?;
-            ensure!(user.snapshot()? == bare, "{arguments}: a host was changed");
+        let initial_snapshot = user.snapshot()?;
+        let assert_refused = async |arguments: &str, code, parts: &[&str]| {
+            let output = user.setup(&format!("root@h1 {arguments} {WEB_ARGS}"), code).await?;
+            ensure!(user.snapshot()? == initial_snapshot, "{arguments}: a host was changed");
             assert_contains(&output, &[parts, &["no host was changed"]].concat())
         };
-        refused("root@h9 root@h2", 69, &["root@h9: log in", "Host key verification failed", "fingerprint"])
-            .await?;
-        refused("root@h3", 5, &["root@h3: its processor is", "--programs"]).await?;
-        refused("lab-bob@h3", 5, &["passwordless sudo"]).await?;
-        refused("lab-nobody@h3", 69, &["Permission denied", "ssh-copy-id"]).await?;
-        refused(&format!("root@{}", net::address(1)), 5, &["the same address"]).await?;
-        refused("--programs newer", 5, &["GLIBC_9", "--programs"]).await?;
+        assert_refused(
+            "root@h9 root@h2",
+            69,
+            &["root@h9: log in", "Host key verification failed", "fingerprint"],
+        )
+        .await?;
+        assert_refused("root@h3", 5, &["root@h3: its processor is", "--programs"]).await?;
+        assert_refused("lab-bob@h3", 5, &["passwordless sudo"]).await?;
+        assert_refused("lab-nobody@h3", 69, &["Permission denied", "ssh-copy-id"]).await?;
+        assert_refused(&format!("root@{}", net::address(1)), 5, &["the same address"]).await?;
+        assert_refused("--programs newer", 5, &["GLIBC_9", "--programs"]).await?;
         user.trust(unknown)?;
-        refuses_hosts_behind_a_jump_host(user).await?;
-        shows_prompts_of_ssh(user)?;
-        refused("root@h2", 5, &["No space left", "free space"]).await
+        assert_jump_host_refused(user).await?;
+        assert_ssh_prompts_shown(user)?;
+        assert_refused("root@h2", 5, &["No space left", "free space"]).await
     })
     .await
 }
 
 /// h1 is the jump host, and this machine has no route to the address of h2's agent.
-async fn refuses_hosts_behind_a_jump_host(user: &Workstation) -> Result<()> {
+async fn assert_jump_host_refused(user: &Workstation) -> Result<()> {
     user.shell(1, "ip address add 10.78.0.2/32 dev eth0")?;
     let config = fs::read_to_string(user.home.join("ssh_config"))?;
     fs::write(user.home.join("jump_config"), format!("{config}Host h2\nProxyJump h1\n"))?;
-    let command = format!("setup h2 {WEB} --address 10.78.0.2 --ssh-config jump_config");
+    let command = format!("setup h2 {WEB_ARGS} --address 10.78.0.2 --ssh-config jump_config");
     let advice =
         ["jump host", "ssh -N -L 7100:10.78.0.2:7100 h2", "--agent 127.0.0.1:7100", "no host was changed"];
     assert_contains(&user.cli(&command, 69).await?, &advice)?;
     user.cli(&format!("{command} --agent 127.0.0.1:7100 --dry-run"), 0).await.map(drop)
 }
 
-/// The gateway waits until its message is on the screen, as one that asks the user to sign in does.
-fn shows_prompts_of_ssh(user: &Workstation) -> Result<()> {
+/// Asserts that `setup` shows ssh's messages while ssh is still running. The test's `ProxyCommand` prints a sign-in
+/// prompt, as an SSH gateway might, and blocks until the prompt appears on the terminal.
+fn assert_ssh_prompts_shown(user: &Workstation) -> Result<()> {
     let home = user.home.display();
     let gateway =
         "echo SIGN-IN >&2; timeout 30 sh -c 'until grep -q SIGN-IN screen; do sleep 0.1; done' && touch seen";
     fs::write(user.home.join("gateway"), gateway)?;
     fs::write(user.home.join("gateway_config"), "ProxyCommand sh gateway\n")?;
-    let setup =
-        format!("{} setup h1 {WEB} --dry-run --ssh-config gateway_config", Programs::find()?.cli.display());
+    let setup = format!(
+        "{} setup h1 {WEB_ARGS} --dry-run --ssh-config gateway_config",
+        Programs::find()?.cli.display()
+    );
     net::run(&[
         "sh",
         "-c",
@@ -190,13 +200,13 @@ async fn setup_resumes_and_never_forms_a_second_cluster() -> Result<()> {
     run_scenario(3, async |user: &mut Workstation| {
         // A file in place of the folder stops the installation halfway.
         user.shell(0, "touch /etc/deployinator/tls")?;
-        assert_contains(&user.setup(&format!("h1 {WEB}"), 1).await?, &["again to resume"])?;
+        assert_contains(&user.setup(&format!("h1 {WEB_ARGS}"), 1).await?, &["again to resume"])?;
         user.shell(0, "rm /etc/deployinator/tls")?;
-        user.setup(&format!("h1 {WEB}"), 0).await?;
+        user.setup(&format!("h1 {WEB_ARGS}"), 0).await?;
         let cluster = cluster_of(user, 0)?;
 
         assert_contains(
-            &user.setup(&format!("h1 {WEB} --fleet other"), 5).await?,
+            &user.setup(&format!("h1 {WEB_ARGS} --fleet other"), 5).await?,
             &["not the CA of fleet other"],
         )?;
         user.shell(0, "systemctl stop deployinatord")?;
@@ -207,7 +217,7 @@ async fn setup_resumes_and_never_forms_a_second_cluster() -> Result<()> {
         user.net.cut_off(1, &[2, 3])?;
         assert_contains(&user.setup("h2 h3 --timeout 5s", 75).await?, &["h2 has not joined", "port 7100"])?;
         user.net.heal()?;
-        // All certificates are issued, so the key may be offline.
+        // All certificates are already issued, so `setup` must work without the CA's private key.
         fs::remove_file(user.home.join(LOCAL_STATE).join("ca/ca.key"))?;
         let done: Value = serde_json::from_str(&user.setup("h2 h3 --output json", 0).await?)?;
         ensure!(done["item"] == "done" && done["verb"] == "setup", "{done}");
@@ -217,8 +227,8 @@ async fn setup_resumes_and_never_forms_a_second_cluster() -> Result<()> {
         assert_contains(&user.setup("h1 h2 --service worker", 0).await?, &["--service worker --wait"])?;
 
         poll_until("all hosts vote", async || {
-            let shown = user.cli("cluster show", 0).await.ok()?;
-            shown.contains("3 voters").then_some(())
+            let output = user.cli("cluster show", 0).await.ok()?;
+            output.contains("3 voters").then_some(())
         })
         .await?;
         user.hosts[2].power_off();

@@ -13,7 +13,7 @@ use tokio::{task::AbortHandle, time::sleep};
 use super::{POLICY, push_expecting, run_unbooted, service};
 use crate::{
     fleet::{Lab, WEB},
-    layout::{Layout, SERVICE_PORT, ServiceConfig, instances},
+    layout::{Layout, SERVICE_PORT, ServiceConfig, instance_target_group},
     traffic::Traffic,
 };
 
@@ -30,10 +30,10 @@ struct Tool(AbortHandle);
 impl Tool {
     /// Starts the tool, and waits until it is throttled.
     async fn start(lab: &Lab) -> Result<Self> {
-        let api = lab.api().trim_start_matches("http://").to_owned();
+        let api = lab.api_url().trim_start_matches("http://").to_owned();
         let tool = Self(tokio::spawn(call_repeatedly(api)).abort_handle());
         lab.wait("the other tool to be throttled", async |lab: &Lab| {
-            Ok(Calls::of(lab, |caller| caller == TOOL).await?.throttled > 0)
+            Ok(CallCounts::count(lab, |caller| caller == TOOL).await?.throttled > 0)
         })
         .await?;
         Ok(tool)
@@ -63,16 +63,16 @@ async fn call_repeatedly(api: String) {
 
 /// Calls of the API for load balancers.
 #[derive(Debug, Clone, Copy)]
-struct Calls {
+struct CallCounts {
     accepted: u64,
     throttled: u64,
 }
 
-impl Calls {
-    async fn of(lab: &Lab, is_wanted: fn(&str) -> bool) -> Result<Self> {
+impl CallCounts {
+    async fn count(lab: &Lab, matches_caller: fn(&str) -> bool) -> Result<Self> {
         let calls = lab.cloud.calls().await.context("read the calls")?;
         let calls = calls.iter().filter(|call| call.action.starts_with("elasticloadbalancing:"));
-        let calls = calls.filter(|call| is_wanted(&call.caller));
+        let calls = calls.filter(|call| matches_caller(&call.caller));
         let (all, throttled) =
             calls.fold((0, 0), |(all, throttled), call| (all + call.calls, throttled + call.throttled));
         Ok(Self { accepted: all - throttled, throttled })
@@ -81,16 +81,16 @@ impl Calls {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn exhausted_api_quota_fails_no_request() -> Result<()> {
-    let group = GroupOptions { deregistration_delay: Duration::from_secs(2), ..instances() };
-    let services = vec![ServiceConfig::behind(WEB, SERVICE_PORT, group)];
+    let group = GroupOptions { deregistration_delay: Duration::from_secs(2), ..instance_target_group() };
+    let services = vec![ServiceConfig::balanced(WEB, SERVICE_PORT, group)];
     let layout = Layout { hosts: 3, services, long_ms: 300..=1_500, ..Layout::default() };
     run_unbooted(layout, async |lab: &mut Lab| {
-        lab.form().await?;
+        lab.form_cluster().await?;
         let first = lab.release(&Recipe::good("release-1"))?;
         push_expecting(lab, &first, POLICY, 0).await?;
         // The control: without the other tool, no call is throttled.
-        let alone = Calls::of(lab, |caller| caller != TOOL).await?;
-        ensure!(alone.throttled == 0, "hosts were throttled without another caller: {alone:?}");
+        let baseline = CallCounts::count(lab, |caller| caller != TOOL).await?;
+        ensure!(baseline.throttled == 0, "hosts were throttled without another caller: {baseline:?}");
 
         let traffic = Traffic::start(lab).await?;
         let _tool = Tool::start(lab).await?;
@@ -99,15 +99,15 @@ async fn exhausted_api_quota_fails_no_request() -> Result<()> {
         let began = Instant::now();
         push_expecting(lab, &second, POLICY, 0).await?;
         let took = began.elapsed();
-        let hosts = Calls::of(lab, |caller| caller != TOOL).await?;
-        let tool = Calls::of(lab, |caller| caller == TOOL).await?;
+        let hosts = CallCounts::count(lab, |caller| caller != TOOL).await?;
+        let tool = CallCounts::count(lab, |caller| caller == TOOL).await?;
         println!("figures: shared budget: {hosts:?} of the hosts, {tool:?} of another tool");
         ensure!(hosts.accepted < tool.accepted, "the other tool did not use most of the quota");
         ensure!(hosts.throttled > 0, "no call of a host was throttled");
         let status = lab.status().await?;
         let quarantine = &service(&status, WEB)?["quarantine"];
         ensure!(quarantine.as_array().is_some_and(Vec::is_empty), "in quarantine: {quarantine}");
-        traffic.verify(lab, "shared budget", lab.hosts.len() - 1, took).await
+        traffic.assert_no_outage(lab, "shared budget", lab.hosts.len() - 1, took).await
     })
     .await
 }

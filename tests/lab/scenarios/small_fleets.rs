@@ -1,4 +1,5 @@
-//! Fleets of one or two hosts lose the admin's machine or a host. The user types what the screen suggests.
+//! Recovery of one- and two-host fleets after the admin's machine or a host is lost. The tests run the commands that the
+//! CLI's output suggests.
 
 use std::fs;
 
@@ -7,20 +8,20 @@ use serde_json::Value;
 use tests::poll_until;
 
 use crate::{
-    https::{ACME, DOMAIN, Internet, point_to, release},
+    https::{ACME, DOMAIN, Internet, point_dns_to, write_site_release},
     net,
     system::assert_contains,
     workstation::{Workstation, run_scenario},
 };
 
-const WEB: &str = "--service web --port 8080 --probe /";
-const FOLDER: &str = ".config/deployinator/setup/prod";
+const WEB_ARGS: &str = "--service web --port 8080 --probe /";
+const SETUP_DIR: &str = ".config/deployinator/setup/prod";
 const SECRET: &str = "only-the-hosts-have-this";
 const UPLOAD: &str = "/var/lib/deployinator/data/web/storage/upload";
 
 /// Writes a release that answers with its name, its secret and its persistent files.
 fn write_release(user: &Workstation, name: &str) -> Result<()> {
-    release(user, name, Some("version = 1\n[service.web]\npersistent = ['storage']\n"))?;
+    write_site_release(user, name, Some("version = 1\n[service.web]\npersistent = ['storage']\n"))?;
     let serve = user.home.join(name).join("bin/serve");
     let body = r#"" ".join([open("name").read(), os.environ["TOKEN"], *os.listdir("storage")]).encode()"#;
     Ok(fs::write(&serve, fs::read_to_string(&serve)?.replace(r#"open("name", "rb").read()"#, body))?)
@@ -50,7 +51,7 @@ fn suggestions(output: &str) -> impl Iterator<Item = &str> {
     output.split('`').filter_map(|part| part.strip_prefix("deployinator "))
 }
 
-fn suggested(output: &str, start: &str) -> Result<String> {
+fn suggested_command(output: &str, start: &str) -> Result<String> {
     let command = suggestions(output).find(|it| it.starts_with(start));
     command.map(str::to_owned).with_context(|| format!("no `{start}` is suggested in: {output}"))
 }
@@ -61,15 +62,16 @@ fn service_pids(user: &Workstation) -> Result<Vec<Vec<i32>>> {
 
 /// Returns bob's command that accepts the invitation.
 async fn invite_bob(user: &Workstation) -> Result<String> {
-    user.over_ssh(&suggested(&user.cli_as("bob", "people join", 0).await?, "people add")?, 0).await?;
-    Ok(format!("people join {FOLDER}/people/bob/prod-bob.json"))
+    user.cli_over_ssh(&suggested_command(&user.cli_as("bob", "people join", 0).await?, "people add")?, 0)
+        .await?;
+    Ok(format!("people join {SETUP_DIR}/people/bob/prod-bob.json"))
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn root_takes_over_a_fleet_after_the_laptop_is_lost() -> Result<()> {
     run_scenario(2, async |user: &mut Workstation| {
         let internet = Internet::start(user, 0).await?;
-        user.setup(&format!("h1 h2 {WEB} --domain {DOMAIN} {ACME} --install"), 0).await?;
+        user.setup(&format!("h1 h2 {WEB_ARGS} --domain {DOMAIN} {ACME} --install"), 0).await?;
         deploy(user, 2).await?;
         user.cli_as("bob", &invite_bob(user).await?, 0).await?;
         let pids = service_pids(user)?;
@@ -77,44 +79,45 @@ async fn root_takes_over_a_fleet_after_the_laptop_is_lost() -> Result<()> {
 
         fs::rename(user.home.join(".config"), user.home.join("lost"))?;
         let before = user.snapshot()?;
-        let partial = suggested(&user.setup(&format!("root@h1 {WEB}"), 5).await?, "ca replace")?;
-        let replace = suggested(&user.over_ssh(&partial, 5).await?, "ca replace")?;
-        assert_contains(&user.over_ssh(&format!("{replace} --dry-run"), 0).await?, &["bob (deployer)"])?;
-        assert_contains(&user.over_ssh(&replace, 64).await?, &["--yes"])?;
+        let partial = suggested_command(&user.setup(&format!("root@h1 {WEB_ARGS}"), 5).await?, "ca replace")?;
+        let replace = suggested_command(&user.cli_over_ssh(&partial, 5).await?, "ca replace")?;
+        assert_contains(&user.cli_over_ssh(&format!("{replace} --dry-run"), 0).await?, &["bob (deployer)"])?;
+        assert_contains(&user.cli_over_ssh(&replace, 64).await?, &["--yes"])?;
         ensure!(user.snapshot()? == before, "a host was changed without confirmation");
 
         // h2 cannot create a key, so the run ends while the hosts have certificates of different CAs.
         let replace = format!("{replace} --yes --admin carol");
         user.shell(1, "chmod -x /usr/local/bin/deployinator")?;
-        assert_contains(&user.over_ssh(&replace, 1).await?, &["may still be trusted"])?;
+        assert_contains(&user.cli_over_ssh(&replace, 1).await?, &["may still be trusted"])?;
         user.shell(1, "chmod +x /usr/local/bin/deployinator; deployinator cluster show")?;
-        assert_contains(&user.over_ssh(&replace, 0).await?, &["ann (admin), bob (deployer)"])?;
+        assert_contains(&user.cli_over_ssh(&replace, 0).await?, &["ann (admin), bob (deployer)"])?;
         assert_contains(&user.cli("whoami", 0).await?, &["carol, admin"])?;
-        check_old_admin_is_refused(user).await?;
+        assert_old_admin_is_refused(user).await?;
         ensure!(service_pids(user)? == pids, "a service was restarted");
 
         let join = invite_bob(user).await?;
-        user.cli_as("bob", &suggested(&user.cli_as("bob", &join, 5).await?, "fleets remove")?, 0).await?;
+        user.cli_as("bob", &suggested_command(&user.cli_as("bob", &join, 5).await?, "fleets remove")?, 0)
+            .await?;
         user.cli_as("bob", &join, 0).await?;
         user.cli_as("bob", "push ./two --wait", 0).await?;
         wait_for_page(user, &internet, &format!("two {SECRET} upload")).await?;
-        user.over_ssh("ca renew --days 20", 0).await?;
+        user.cli_over_ssh("ca renew --days 20", 0).await?;
         assert_contains(
             &user.cli_as("bob", "history", 0).await?,
             &["warning: the certificate of h", "ca renew"],
         )?;
-        load.check("a new CA, a push and a renewal", 0)?;
+        load.assert_no_failures("a new CA, a push and a renewal", 0)?;
         drop(load);
-        replace_without_a_dead_host(user).await
+        replace_ca_without_dead_host(user).await
     })
     .await
 }
 
 /// The old admin trusts the new CA here, so that the refusal comes from the agents.
-async fn check_old_admin_is_refused(user: &Workstation) -> Result<()> {
+async fn assert_old_admin_is_refused(user: &Workstation) -> Result<()> {
     const OLD: &str = "lost/deployinator/setup/prod/people/ann";
     let trusted = user.home.join(OLD).join("ca.crt");
-    let new_ca = fs::read_to_string(user.home.join(FOLDER).join("ca/ca.crt"))?;
+    let new_ca = fs::read_to_string(user.home.join(SETUP_DIR).join("ca/ca.crt"))?;
     fs::write(&trusted, fs::read_to_string(&trusted)? + &new_ca)?;
     for host in &user.hosts {
         let output = user.cli(&format!("whoami --tls {OLD} --agent {}", host.address), 5).await?;
@@ -123,16 +126,16 @@ async fn check_old_admin_is_refused(user: &Workstation) -> Result<()> {
     Ok(())
 }
 
-async fn replace_without_a_dead_host(user: &mut Workstation) -> Result<()> {
+async fn replace_ca_without_dead_host(user: &mut Workstation) -> Result<()> {
     let dead = 1 - voter(user)?;
     user.hosts[dead].power_off();
     let without = format!("--without h{}", dead + 1);
-    assert_contains(&user.over_ssh("ca replace --yes", 5).await?, &[&without])?;
+    assert_contains(&user.cli_over_ssh("ca replace --yes", 5).await?, &[&without])?;
     let replace = format!("ca replace --yes {without}");
-    let remove = suggested(&user.over_ssh(&replace, 1).await?, "hosts remove")?;
-    assert_contains(&user.over_ssh("ca renew", 5).await?, &["replacement of the CA is unfinished"])?;
+    let remove = suggested_command(&user.cli_over_ssh(&replace, 1).await?, "hosts remove")?;
+    assert_contains(&user.cli_over_ssh("ca renew", 5).await?, &["replacement of the CA is unfinished"])?;
     user.cli(&format!("{remove} --yes"), 0).await?;
-    user.over_ssh(&replace, 0).await.map(drop)
+    user.cli_over_ssh(&replace, 0).await.map(drop)
 }
 
 /// The index of the only voter of two hosts.
@@ -145,11 +148,11 @@ fn voter(user: &Workstation) -> Result<usize> {
 async fn setup_rebuilds_the_only_host_with_or_without_a_backup() -> Result<()> {
     run_scenario(4, async |user: &mut Workstation| {
         let internet = Internet::start(user, 0).await?;
-        let setup = format!("h1 {WEB} --domain {DOMAIN} {ACME} --install");
-        let backup = suggested(&user.setup(&setup, 0).await?, "cluster backup")?;
+        let setup = format!("h1 {WEB_ARGS} --domain {DOMAIN} {ACME} --install");
+        let backup = suggested_command(&user.setup(&setup, 0).await?, "cluster backup")?;
         deploy(user, 1).await?;
         user.cli(&backup, 0).await?;
-        let ca = fs::read_to_string(user.home.join(FOLDER).join("ca/ca.crt"))?;
+        let ca = fs::read_to_string(user.home.join(SETUP_DIR).join("ca/ca.crt"))?;
         let rebuild = format!("{setup} --rebuild");
         assert_contains(&user.setup(&rebuild, 5).await?, &["needs no rebuild"])?;
 
@@ -186,10 +189,10 @@ fn move_h1_to(user: &Workstation, index: usize) -> Result<()> {
     let file = user.home.join("ssh_config");
     let entry = |index: usize| format!("Host h1\nHostName {}\n", user.hosts[index].address);
     fs::write(&file, fs::read_to_string(&file)?.replace(&entry(index - 1), &entry(index)))?;
-    point_to(user, &[index])
+    point_dns_to(user, &[index])
 }
 
-/// Leaves a rebuild unfinished, because only the new agent notices the damage.
+/// Starts a rebuild from a corrupt backup. It fails halfway, because only the new agent verifies the checksum.
 async fn fail_with_a_damaged_backup(user: &Workstation, rebuild: &str) -> Result<()> {
     let backup = fs::read_to_string(user.home.join("fleet.backup"))?;
     fs::write(user.home.join("damaged"), backup.replace("TOKEN", "TAKEN"))?;
@@ -200,16 +203,17 @@ async fn fail_with_a_damaged_backup(user: &Workstation, rebuild: &str) -> Result
 #[tokio::test(flavor = "multi_thread")]
 async fn second_host_takes_over_from_a_lost_voter() -> Result<()> {
     run_scenario(2, async |user: &mut Workstation| {
-        user.setup(&format!("h1 h2 {WEB}"), 0).await?;
+        user.setup(&format!("h1 h2 {WEB_ARGS}"), 0).await?;
         let lost = voter(user)?;
         let survivor = 1 - lost;
         let internet = Internet::start(user, survivor).await?;
         user.setup(&format!("--domain {DOMAIN} {ACME} --install"), 0).await?;
         deploy(user, 2).await?;
-        keep_account(user, lost)?;
+        persist_account(user, lost)?;
         let pids = user.hosts[survivor].pids_of("bin/serve")?;
 
-        // The power cut itself would fail the requests that are open on that host. Its processes do not end at once.
+        // Start the load only once the host is fully down, because the power cut would fail requests in flight there.
+        // The host's processes take a moment to die.
         user.hosts[lost].power_off();
         poll_until("the lost host accepts no connection", async || {
             let address = (user.hosts[lost].address, 8080).into();
@@ -218,23 +222,23 @@ async fn second_host_takes_over_from_a_lost_voter() -> Result<()> {
         .await?;
         let load = internet.start_load();
         let recover = poll_until("status suggests a recovery", async || {
-            suggested(&user.cli("status", 69).await.ok()?, "cluster recover").ok()
+            suggested_command(&user.cli("status", 69).await.ok()?, "cluster recover").ok()
         })
         .await?;
         assert_contains(&user.cli("logs web", 69).await?, &["its lines are missing"])?;
         user.cli(&recover, 0).await?;
         let recovered = user.cli(&recover.replace("--dry-run", "--yes"), 0).await?;
-        user.cli(&format!("{} --yes", suggested(&recovered, "hosts remove")?), 0).await?;
+        user.cli(&format!("{} --yes", suggested_command(&recovered, "hosts remove")?), 0).await?;
         ensure!(user.hosts[survivor].pids_of("bin/serve")? == pids, "the service was restarted");
         user.cli("push ./two --wait", 0).await?;
         let page = format!("two {SECRET} upload");
         wait_for_page(user, &internet, &page).await?;
-        load.check("a recovery and a push", 0)?;
+        load.assert_no_failures("a recovery and a push", 0)?;
 
-        // The removal has ended the old voter's grant.
+        // Removing the old voter revoked its access to the secrets, so it needs a new grant when it returns.
         user.hosts[lost].power_on()?;
         let grant = poll_until("the old voter joins", async || {
-            suggested(&user.cli("status", 0).await.ok()?, "secrets grant").ok()
+            suggested_command(&user.cli("status", 0).await.ok()?, "secrets grant").ok()
         })
         .await?;
         user.cli(&grant.replace("HOST", &format!("h{}", lost + 1)), 0).await?;
@@ -246,13 +250,13 @@ async fn second_host_takes_over_from_a_lost_voter() -> Result<()> {
         })
         .await?;
         poll_until("the fleet is healthy", async || user.cli("status --check", 0).await.ok()).await?;
-        load.check("the return of the old voter", 0)
+        load.assert_no_failures("the return of the old voter", 0)
     })
     .await
 }
 
-/// A lab host's `/etc/passwd` does not survive a boot, unlike a real one's.
-fn keep_account(user: &Workstation, host: usize) -> Result<()> {
+/// Makes the service's account survive a reboot. Unlike a real host, a lab host loses `/etc/passwd` at each boot.
+fn persist_account(user: &Workstation, host: usize) -> Result<()> {
     let script = r"
 tar -C / -cf /usr/local/accounts.tar etc/passwd etc/group var/lib/deployinator-homes
 mkdir -p /etc/systemd/system/deployinatord.service.d

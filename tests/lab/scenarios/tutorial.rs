@@ -20,32 +20,32 @@ async fn tutorial_works_and_shows_real_output() -> Result<()> {
         assert_closed_ports_refused(user).await?;
         let mut output = Vec::new();
         let mut compared = 0;
-        let mut invented = Vec::new();
+        let mut missing_lines = Vec::new();
         for block in PAGE.split("```").skip(1).step_by(2) {
             if let Some(commands) = block.strip_prefix("sh\n") {
                 let code = i32::from(commands.contains("# exits with 1"));
-                // The aliases log in as a user with sudo.
+                // Drop `root@`, because the SSH aliases of these hosts log in as a user with sudo.
                 output = user
                     .run_script(&commands.replace("root@", ""), code)
                     .await?
                     .lines()
                     .map(without_variables)
                     .collect();
-            } else if let Some(shown) = block.strip_prefix("text\n") {
-                for line in shown.lines().filter(|line| !["", "…"].contains(line)) {
+            } else if let Some(documented) = block.strip_prefix("text\n") {
+                for line in documented.lines().filter(|line| !["", "…"].contains(line)) {
                     // A line that ends with an ellipsis is shortened.
                     let start = without_variables(line.trim_end_matches('…'));
                     if !output.iter().any(|real| real.starts_with(&start)) {
-                        invented.push(line);
+                        missing_lines.push(line);
                     }
                     compared += 1;
                 }
             }
         }
-        ensure!(invented.is_empty(), "the commands did not print:\n{}", invented.join("\n"));
+        ensure!(missing_lines.is_empty(), "the commands did not print:\n{}", missing_lines.join("\n"));
         ensure!(compared > 20, "only {compared} lines of output were found");
-        let left = leftovers(user, 0)?;
-        ensure!(left.is_empty(), "{left}");
+        let remaining = leftovers(user, 0)?;
+        ensure!(remaining.is_empty(), "{remaining}");
         assert_contains(
             &user.shell(1, "ufw show added")?,
             &["limit 22/tcp", "from 10.77.1.1 to any port 8079,8080,8180"],
@@ -55,10 +55,10 @@ async fn tutorial_works_and_shows_real_output() -> Result<()> {
 }
 
 async fn assert_closed_ports_refused(user: &Workstation) -> Result<()> {
-    let bare = user.snapshot()?;
+    let initial_snapshot = user.snapshot()?;
     let output =
         user.setup(&format!("h1 h2 h3 --service web --port 8080 --domain {DOMAIN} --install"), 5).await?;
-    ensure!(user.snapshot()? == bare, "a host was changed");
+    ensure!(user.snapshot()? == initial_snapshot, "a host was changed");
     assert_contains(
         &output,
         &["ufw allow 80,443,7100/tcp", "from 10.77.1.1 to any port 8079,8080,8180", "--open-ports"],

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     fleet::{Lab, WEB},
-    layout::{Layout, SERVICE_PORT, ServiceConfig, instances},
+    layout::{Layout, SERVICE_PORT, ServiceConfig, instance_target_group},
     traffic::Traffic,
 };
 
@@ -23,8 +23,8 @@ const JOBS: &str = "jobs";
 
 fn layout() -> Layout {
     let services = vec![
-        ServiceConfig::behind(WEB, SERVICE_PORT, instances()),
-        ServiceConfig::behind(API, SERVICE_PORT + 1, instances()),
+        ServiceConfig::balanced(WEB, SERVICE_PORT, instance_target_group()),
+        ServiceConfig::balanced(API, SERVICE_PORT + 1, instance_target_group()),
         ServiceConfig::headless(JOBS, SERVICE_PORT + 2),
     ];
     Layout { services, ..Layout::default() }
@@ -34,8 +34,8 @@ fn release(service: &str, number: u32) -> Recipe {
     Recipe { start_ms: 1_000, ..Recipe::good(&format!("{service}-{number}")) }
 }
 
-/// The hosts that hold a slot of a service.
-fn holders(status: &Value, name: &str) -> Result<usize> {
+/// The number of hosts that hold a slot of a service.
+fn holder_count(status: &Value, name: &str) -> Result<usize> {
     Ok(service(status, name)?["slots"]["holders"].as_array().context("missing holders")?.len())
 }
 
@@ -48,22 +48,22 @@ struct Observations {
 
 /// Polls until both services have completed.
 async fn watch_rollouts(lab: &Lab, number: u32) -> Result<Observations> {
-    let mut seen = Observations::default();
+    let mut observations = Observations::default();
     let deadline = Instant::now() + Duration::from_secs(150);
     loop {
         let status = lab.status().await?;
         let mut out = 0;
         let mut done = 0;
         for name in [WEB, API] {
-            let held = holders(&status, name)?;
-            ensure!(held <= 1, "{held} hosts hold the one slot of {name}");
-            out += held;
+            let slots_taken = holder_count(&status, name)?;
+            ensure!(slots_taken <= 1, "{slots_taken} hosts hold the one slot of {name}");
+            out += slots_taken;
             let completed = service(&status, name)?["completed"].as_str().unwrap_or_default();
             done += usize::from(completed.contains(&format!("{name}-{number}")));
         }
-        seen.both_out += usize::from(out == 2);
+        observations.both_out += usize::from(out == 2);
         if done == 2 {
-            return Ok(seen);
+            return Ok(observations);
         }
         ensure!(Instant::now() < deadline, "{done} of two services have completed");
         sleep(Duration::from_millis(100)).await;
@@ -72,11 +72,11 @@ async fn watch_rollouts(lab: &Lab, number: u32) -> Result<Observations> {
 
 /// Ends the agents one by one, each while its host is in the middle of its change, and starts each again.
 async fn restart_agents(lab: &mut Lab) -> Result<()> {
-    let mut left: Vec<usize> = (0..lab.hosts.len()).collect();
-    while !left.is_empty() {
+    let mut remaining: Vec<usize> = (0..lab.hosts.len()).collect();
+    while !remaining.is_empty() {
         let host = wait_for_phase(lab, &["draining", "stopping", "starting", "probing", "joining"]).await?;
-        let Some(at) = left.iter().position(|it| *it == host) else { continue };
-        left.remove(at);
+        let Some(at) = remaining.iter().position(|it| *it == host) else { continue };
+        remaining.remove(at);
         lab.hosts[host].signal_agent(Signal::TERM)?;
         let deadline = Instant::now() + Duration::from_secs(30);
         while !lab.hosts[host].agent_has_exited()? {
@@ -103,14 +103,14 @@ async fn services_roll_concurrently_with_separate_slots() -> Result<()> {
         for name in [WEB, API, JOBS] {
             start_rollout_on(lab, name, &release(name, 2), POLICY).await?;
         }
-        let seen = watch_rollouts(lab, 2).await?;
-        ensure!(seen.both_out > 0, "the rollouts never overlapped");
+        let observations = watch_rollouts(lab, 2).await?;
+        ensure!(observations.both_out > 0, "the rollouts never overlapped");
         wait_for_release_on(lab, JOBS, &format!("{JOBS}-2")).await?;
         let took = began.elapsed();
-        let floor = lab.hosts.len() - 1;
-        println!("figures: two services: both had a host out in {} samples", seen.both_out);
-        web.verify(lab, "two services: web", floor, took).await?;
-        api.verify(lab, "two services: api", floor, took).await
+        let min_in_service = lab.hosts.len() - 1;
+        println!("figures: two services: both had a host out in {} samples", observations.both_out);
+        web.assert_no_outage(lab, "two services: web", min_in_service, took).await?;
+        api.assert_no_outage(lab, "two services: api", min_in_service, took).await
     })
     .await
 }
@@ -123,7 +123,7 @@ async fn agent_restarts_during_a_rollout_fail_no_request() -> Result<()> {
         start_rollout_on(lab, WEB, &release(WEB, 2), POLICY).await?;
         restart_agents(lab).await?;
         wait_for_release_on(lab, WEB, &format!("{WEB}-2")).await?;
-        traffic.verify(lab, "agents restarted", lab.hosts.len() - 1, began.elapsed()).await
+        traffic.assert_no_outage(lab, "agents restarted", lab.hosts.len() - 1, began.elapsed()).await
     })
     .await
 }

@@ -17,18 +17,18 @@ use crate::{
 const GUIDE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/upgrade.md");
 /// The prefixes of the guide's commands for a tarball upgrade.
 const STEPS: [&str; 2] = ["tar -xzf deployinator-", "systemctl daemon-reload && systemctl restart"];
-const AGENTS: &str = "deployinatord";
-const KEEPERS: &str = "deployinatord-keeper";
+const AGENT: &str = "deployinatord";
+const KEEPER: &str = "deployinatord-keeper";
 
 /// The guide's text from `prefix` to the end of that line.
-fn step(prefix: &str) -> Result<String> {
+fn guide_command(prefix: &str) -> Result<String> {
     let text = fs::read_to_string(GUIDE).context("read the guide")?;
     let found = text.lines().find_map(|line| line.find(prefix).map(|at| line[at..].to_owned()));
     found.with_context(|| format!("{GUIDE} does not contain: {prefix}"))
 }
 
 /// The only process of this program on a host, and a path to its executable that works after the file is replaced.
-fn running(lab: &Lab, host: usize, program: &str) -> Result<(i32, PathBuf)> {
+fn find_process(lab: &Lab, host: usize, program: &str) -> Result<(i32, PathBuf)> {
     let has_name = |pid: &i32| {
         let name = fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
         // The kernel truncates names to 15 bytes.
@@ -39,20 +39,20 @@ fn running(lab: &Lab, host: usize, program: &str) -> Result<(i32, PathBuf)> {
     Ok((pids[0], format!("/proc/{}/exe", pids[0]).into()))
 }
 
-fn is_same(one: &Path, other: &Path) -> Result<bool> {
+fn same_contents(one: &Path, other: &Path) -> Result<bool> {
     let read = |path: &Path| fs::read(path).with_context(|| format!("read {}", path.display()));
     Ok(read(one)? == read(other)?)
 }
 
 /// The process of the service on a host.
-fn service(lab: &Lab, host: usize) -> Result<Vec<i32>> {
+fn service_pids(lab: &Lab, host: usize) -> Result<Vec<i32>> {
     let pids = lab.hosts[host].pids_of("demo-service --start-ms")?;
     ensure!(pids.len() == 1, "expected one service process, found {pids:?}");
     Ok(pids)
 }
 
-/// Upgrades all hosts that are on, under load, and has the service restarted by the new keepers.
-pub(super) async fn one_by_one(lab: &Lab) -> Result<()> {
+/// Upgrades all running hosts under load, and then restarts the service so that the new keepers take over.
+pub(super) async fn upgrade_hosts(lab: &Lab) -> Result<()> {
     let version = "0.1.1";
     let folder = lab.dir().join("upgrade");
     fs::create_dir_all(&folder).context("create a folder")?;
@@ -60,35 +60,39 @@ pub(super) async fn one_by_one(lab: &Lab) -> Result<()> {
     fs::write(folder.join(format!("deployinator-{version}-x86_64.tar.gz")), archive)
         .context("copy a package")?;
     let new = lab.dir().join(format!("package-{version}/bin"));
-    let steps = STEPS.into_iter().map(step).collect::<Result<Vec<_>>>()?.join("\n");
+    let steps = STEPS.into_iter().map(guide_command).collect::<Result<Vec<_>>>()?.join("\n");
     let script = format!("set -e\ncd {}\n{steps}", folder.display());
 
     let hosts: Vec<usize> = (0..lab.hosts.len()).filter(|host| lab.hosts[*host].is_on()).collect();
     let traffic = Traffic::start(lab).await?;
     let began = Instant::now();
     for host in hosts.iter().copied() {
-        let (agent, program) = running(lab, host, AGENTS)?;
-        let before = service(lab, host)?;
-        ensure!(!is_same(&program, &new.join(AGENTS))?, "the packages do not differ");
+        let (agent, program) = find_process(lab, host, AGENT)?;
+        let before = service_pids(lab, host)?;
+        ensure!(!same_contents(&program, &new.join(AGENT))?, "the packages do not differ");
         run_on_host(lab, host, "sh", &["-c", &script])?;
         let address = format!("{}:{AGENT_PORT}", lab.hosts[host].address);
         lab.wait(&format!("the agent at {address}"), async |lab: &Lab| {
             Ok(lab.run_cli(&["--agent", &address, "status"]).await?.status.success())
         })
         .await?;
-        let (next, program) = running(lab, host, AGENTS)?;
+        let (next, program) = find_process(lab, host, AGENT)?;
         ensure!(
-            next != agent && is_same(&program, &new.join(AGENTS))?,
+            next != agent && same_contents(&program, &new.join(AGENT))?,
             "the agent at {address} is the old one"
         );
-        ensure!(service(lab, host)? == before, "the upgrade at {address} changed the service's process");
+        ensure!(service_pids(lab, host)? == before, "the upgrade at {address} changed the service's process");
     }
     // The old keepers run until the service restarts.
     run_ok(lab, &["restart", "--service", "web", "--wait"]).await?;
     for host in hosts.iter().copied() {
-        let (_, program) = running(lab, host, KEEPERS)?;
-        ensure!(is_same(&program, &new.join(KEEPERS))?, "h{} has its old keeper", lab.hosts[host].number);
+        let (_, program) = find_process(lab, host, KEEPER)?;
+        ensure!(
+            same_contents(&program, &new.join(KEEPER))?,
+            "h{} has its old keeper",
+            lab.hosts[host].number
+        );
     }
     wait_for_release(lab, "").await?;
-    traffic.verify(lab, "upgrade of the package", hosts.len() - 1, began.elapsed()).await
+    traffic.assert_no_outage(lab, "upgrade of the package", hosts.len() - 1, began.elapsed()).await
 }

@@ -23,7 +23,7 @@ use super::{
     upgrades, wait_for_release, wait_until_in_service,
 };
 use crate::{
-    fleet::{Lab, WEB, instance},
+    fleet::{Lab, WEB, instance_id},
     layout::{Layout, ServiceConfig, Store},
     machine::{FirstBoot, MachineOptions, UserdataRunner},
     traffic::Traffic,
@@ -50,7 +50,7 @@ fn pipe(command: &mut Command, input: &[u8]) -> Result<Vec<u8>> {
 fn render(lab: &Lab, template: &str, encode: &str, variables: &Value) -> Result<Vec<u8>> {
     let file = lab.dir().join("variables.json");
     let mut variables = variables.clone();
-    variables["common"] = tests::common()?.into();
+    variables["common"] = tests::common_script()?.into();
     fs::write(&file, variables.to_string()).context("write the variables")?;
     let template = tests::templates().join(template);
     let file = file.display();
@@ -94,9 +94,9 @@ pub(super) fn package(lab: &Lab, version: &str) -> Result<Vec<u8>> {
     pipe(tar.arg("--directory").arg(&folder).args(["bin", "lib"]), &[])
 }
 
-/// Boots one more host with nothing but its userdata, as the group launches it.
-async fn boot(lab: &mut Lab, by: UserdataRunner, userdata: &[u8]) -> Result<usize> {
-    let first_boot = Some(FirstBoot { by, userdata: userdata.to_vec() });
+/// Boots one more host with nothing but its userdata, as the Auto Scaling group would launch it.
+async fn boot(lab: &mut Lab, runner: UserdataRunner, userdata: &[u8]) -> Result<usize> {
+    let first_boot = Some(FirstBoot { runner, userdata: userdata.to_vec() });
     let host = lab
         .launch(MachineOptions { systemd: Some(Programs::find()?), first_boot, ..MachineOptions::default() })
         .await?;
@@ -112,8 +112,8 @@ pub(super) fn count_in_console(lab: &Lab, host: usize, text: &str) -> usize {
 }
 
 pub(super) async fn wait_for_console(lab: &Lab, host: usize, text: &str) -> Result<()> {
-    let what = format!("h{} to print: {text}", lab.hosts[host].number);
-    lab.wait(&what, async |lab: &Lab| Ok(count_in_console(lab, host, text) > 0)).await
+    let description = format!("h{} to print: {text}", lab.hosts[host].number);
+    lab.wait(&description, async |lab: &Lab| Ok(count_in_console(lab, host, text) > 0)).await
 }
 
 /// The hosts' configuration, in which three hosts form a cluster.
@@ -123,7 +123,7 @@ fn configuration(lab: &Lab) -> String {
 
 /// Drains, reboots and readmits a host.
 async fn reboot(lab: &mut Lab, host: usize) -> Result<()> {
-    let name = instance(lab.hosts[host].number);
+    let name = instance_id(lab.hosts[host].number);
     run_ok(lab, &["hosts", "drain", &name, "--wait"]).await?;
     lab.hosts[host].reboot()?;
     run_ok(lab, &["hosts", "admit", &name, "--wait"]).await?;
@@ -133,8 +133,8 @@ async fn reboot(lab: &mut Lab, host: usize) -> Result<()> {
 /// Uploads an archive and updates the channel, as CI does for hosts without Nix.
 async fn publish(lab: &Lab, name: &str) -> Result<()> {
     let programs = Programs::find()?;
-    let runs = lab.dir().join("migrations");
-    let folder = releases::write(lab.dir(), &Recipe::good(name), &programs.service, &runs);
+    let migration_log = lab.dir().join("migrations");
+    let folder = releases::write(lab.dir(), &Recipe::good(name), &programs.service, &migration_log);
     let folder = folder.context("write a release")?;
     let [from, to] = [&folder, lab.dir()].map(|path| path.display().to_string());
     let packed = lab.run_cli(&["pack", &from, "-o", &to]).await?;
@@ -162,16 +162,16 @@ async fn bare_hosts_form_a_fleet_from_userdata() -> Result<()> {
 
 async fn cloud_init_scenario(lab: &mut Lab) -> Result<()> {
     let package = package(lab, "0.1.0")?;
-    let sum =
+    let checksum =
         String::from_utf8(pipe(&mut Command::new("sha256sum"), &package)?).context("decode the checksum")?;
     let config = configuration(lab);
-    let sum = &sum[..64];
+    let checksum = &checksum[..64];
     let url = format!("s3://{BUCKET}/deployinator-0.1.0-x86_64.tar.gz");
-    let variables = json!({ "config": config, "package_url": url, "package_sha256": sum });
+    let variables = json!({ "config": config, "package_url": url, "package_sha256": checksum });
     let userdata = render(lab, "package.sh.tftpl", "base64gzip", &variables)?;
     let expected = tests::userdata(
         "package.sh.tftpl",
-        &[("config", &config), ("package_url", &url), ("package_sha256", sum)],
+        &[("config", &config), ("package_url", &url), ("package_sha256", checksum)],
     )?;
     let plain = pipe(&mut Command::new("gunzip"), &userdata)?;
     ensure!(plain == expected.as_bytes(), "tests::userdata renders differently from Terraform");
@@ -196,24 +196,24 @@ async fn cloud_init_scenario(lab: &mut Lab) -> Result<()> {
     let new = boot(lab, UserdataRunner::CloudInit, &userdata).await?;
     wait_until_in_service(lab, new).await?;
     scale_in(lab, 0).await?;
-    let installed = count_in_console(lab, 1, "deployinator: fetches");
+    let downloads = count_in_console(lab, 1, "deployinator: fetches");
     reboot(lab, 1).await?;
-    // Its last stage is what would run userdata again.
+    // Wait for the last stage of cloud-init, because that stage would run the userdata again.
     lab.wait("the end of cloud-init", async |lab: &Lab| {
         Ok(run_on_host(lab, 1, "systemctl", &["is-active", "cloud-final"]).is_ok())
     })
     .await?;
     ensure!(
-        installed > 0 && count_in_console(lab, 1, "deployinator: fetches") == installed,
+        downloads > 0 && count_in_console(lab, 1, "deployinator: fetches") == downloads,
         "a reboot installs the package again"
     );
     wait_for_release(lab, "").await?;
-    traffic.verify(lab, "userdata", 4, began.elapsed()).await?;
-    upgrades::one_by_one(lab).await
+    traffic.assert_no_outage(lab, "userdata", 4, began.elapsed()).await?;
+    upgrades::upgrade_hosts(lab).await
 }
 
 /// Publishes a stand-in for a prebuilt NixOS system with our module.
-fn system(lab: &Lab) -> Result<String> {
+fn publish_default_system(lab: &Lab) -> Result<String> {
     let text = format!(
         r#"{{
           imports = [ {NIXOS}/module.nix ];
@@ -244,8 +244,8 @@ async fn nixos_hosts_switch_after_a_cache_outage() -> Result<()> {
 }
 
 async fn amazon_init_scenario(lab: &mut Lab) -> Result<()> {
-    let path = system(lab)?;
-    // An object names the system, in the format that CI writes.
+    let path = publish_default_system(lab)?;
+    // An S3 object holds the system's store path, in the format that CI writes.
     lab.cloud.put_object(BUCKET, "system", format!("[{{\"out\": \"{path}\"}}]").into_bytes()).await?;
     let variables = json!({
         "config": configuration(lab),
@@ -273,7 +273,7 @@ async fn amazon_init_scenario(lab: &mut Lab) -> Result<()> {
     reboot(lab, 0).await?;
     wait_for_console(lab, 0, ALREADY_SET_UP).await?;
     wait_for_release(lab, "release-1").await?;
-    // Only the module's own file sets this variable.
+    // Only `10-nixos.toml`, which the NixOS module writes, sets `TZDIR`.
     let pids = lab.hosts[0].pids_of("demo-service --start-ms")?;
     let pid = pids.first().context("the service is not running")?;
     let environment = fs::read(format!("/proc/{pid}/environ")).context("read an environment")?;
@@ -282,5 +282,5 @@ async fn amazon_init_scenario(lab: &mut Lab) -> Result<()> {
         environment.split(|byte| *byte == 0).any(|variable| variable == zones),
         "10-nixos.toml was ignored"
     );
-    traffic.verify(lab, "userdata, NixOS", 2, began.elapsed()).await
+    traffic.assert_no_outage(lab, "userdata, NixOS", 2, began.elapsed()).await
 }

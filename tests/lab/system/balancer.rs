@@ -1,4 +1,4 @@
-//! HAProxy, which learns of drains only through its health checks, and requests through it.
+//! Runs HAProxy, and sends requests through it. HAProxy learns of drains only through its health checks.
 
 use std::{fmt::Write as _, fs, net::SocketAddr, process::Stdio, time::Duration};
 
@@ -38,7 +38,7 @@ impl Traffic {
     pub(super) fn start() -> Self {
         Self(Load::start(LoadOptions {
             short_workers: 1,
-            think: Duration::from_millis(50),
+            think_time: Duration::from_millis(50),
             long_workers: 3,
             upload_workers: 1,
             long_ms: 300..=800,
@@ -52,7 +52,7 @@ impl Traffic {
         Ok(())
     }
 
-    /// The control for [`Self::assert_no_failures`].
+    /// The negative control for [`Self::assert_no_failures`]: shows that the load does detect an outage.
     pub(crate) async fn assert_some_failures(self) -> Result<()> {
         ensure!(self.0.stop().await.failed > 0, "a serving host died, but no request failed");
         Ok(())

@@ -1,4 +1,4 @@
-//! The content of a stand-in system.
+//! The files and settings of a test system, which stands in for a real NixOS or Debian system.
 
 use std::{
     collections::BTreeMap,
@@ -26,7 +26,7 @@ const PACKAGED_UNITS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging/
 #[derive(Clone)]
 pub(crate) struct Definition {
     pub(crate) settings: Value,
-    /// A version, `panics` or `hangs`.
+    /// The kernel's version, or `panics` or `hangs` for a kernel that fails to boot.
     pub(super) kernel: &'static str,
     files: BTreeMap<String, String>,
     omitted: Vec<&'static str>,
@@ -134,13 +134,13 @@ impl Definition {
     }
 
     pub(crate) fn toml(&self) -> String {
-        pairs(&self.settings).join("\n") + "\n"
+        toml_pairs(&self.settings).join("\n") + "\n"
     }
 
     pub(super) fn write(&self, root: &Path) -> Result<()> {
         let mut files = self.files.clone();
         files.insert(SETTINGS.to_owned(), self.toml());
-        // The module's restart trigger.
+        // Like the NixOS module's restart trigger: new settings change the agent's unit, so a switch restarts it.
         files.entry(AGENT_OVERRIDES.to_owned()).and_modify(|text| *text += &format!("# {}\n", self.settings));
         files.retain(|path, _| !self.omitted.iter().any(|part| path.contains(part)));
         let wants = root.join(UNITS).join("multi-user.target.wants");
@@ -185,15 +185,15 @@ fn settings(hosts: u8, ssh_key: &str) -> Value {
     })
 }
 
-fn pairs(table: &Value) -> Vec<String> {
+fn toml_pairs(table: &Value) -> Vec<String> {
     let entries = table.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null());
-    entries.map(|(key, value)| format!("{key} = {}", inline(value))).collect()
+    entries.map(|(key, value)| format!("{key} = {}", inline_toml(value))).collect()
 }
 
-fn inline(value: &Value) -> String {
+fn inline_toml(value: &Value) -> String {
     match value {
-        Value::Object(_) => format!("{{ {} }}", pairs(value).join(", ")),
-        Value::Array(items) => format!("[{}]", items.iter().map(inline).collect::<Vec<_>>().join(", ")),
+        Value::Object(_) => format!("{{ {} }}", toml_pairs(value).join(", ")),
+        Value::Array(items) => format!("[{}]", items.iter().map(inline_toml).collect::<Vec<_>>().join(", ")),
         _ => value.to_string(),
     }
 }

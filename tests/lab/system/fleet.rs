@@ -23,7 +23,7 @@ use crate::{
 };
 
 const CONSOLE_LINES_SHOWN: usize = 80;
-/// The service records the system that it starts on, and fails on one with `/etc/breaks-web`.
+/// Makes the service log the system that it starts on, and fail if that system has `/etc/breaks-web`.
 const SERVICE_PRELUDE: &str =
     "readlink /run/current-system >>/var/log/lab-starts\n[ ! -e /etc/breaks-web ] || exit 1";
 
@@ -35,7 +35,7 @@ pub(crate) struct Fleet {
     size: u8,
     net: Net,
     _haproxy: Child,
-    durable: tempfile::TempDir,
+    disk_dir: tempfile::TempDir,
 }
 
 /// Runs a scenario with a fleet that is not started yet. Shows the hosts' consoles if it fails.
@@ -43,15 +43,16 @@ pub(crate) async fn run_scenario(
     size: u8,
     scenario: impl AsyncFnOnce(&mut Fleet) -> Result<()>,
 ) -> Result<()> {
-    // First, because it refuses to run outside the scenario's namespaces.
+    // This comes first, because `Net::new` refuses to run outside the scenario's namespaces.
     let net = Net::new()?;
     let user = User::new(size).await?;
     let cache = &user.cache.url;
     let key = &user.builder.public_key;
     let nix_conf = format!("{NIX_CONFIG}substituters = {cache}\ntrusted-public-keys = {key}\n");
     let base = Definition::debian(size, &user.ssh_key()?)?.nixos(&nix_conf)?;
-    let durable = tempfile::Builder::new().prefix("deployinator-lab-").tempdir()?;
-    let mut fleet = Fleet { hosts: Vec::new(), user, base, size, net, _haproxy: balancer::start()?, durable };
+    let disk_dir = tempfile::Builder::new().prefix("deployinator-lab-").tempdir()?;
+    let mut fleet =
+        Fleet { hosts: Vec::new(), user, base, size, net, _haproxy: balancer::start()?, disk_dir };
     let outcome = scenario(&mut fleet).await;
     for host in &fleet.hosts {
         if outcome.is_err() {
@@ -100,10 +101,10 @@ impl Fleet {
         Ok(())
     }
 
-    /// A host with its identity, which is not part of any system.
+    /// Creates a host with its name, address and certificate. These are not part of any system release.
     async fn create_host(&self) -> Result<Host> {
         let number = u8::try_from(self.hosts.len() + 1)?;
-        let host = Host::new(&self.net, number, self.durable.path(), &self.user.programs)?;
+        let host = Host::new(&self.net, number, self.disk_dir.path(), &self.user.programs)?;
         let name = &host.name;
         let etc = host.root.join("etc/deployinator");
         self.user.output(&format!("deployinator ca host {name}; mv {name} {}/tls", etc.display())).await?;
@@ -130,7 +131,7 @@ impl Fleet {
     }
 
     pub(crate) async fn release_service(&self, name: &str) -> Result<()> {
-        let recipe = Recipe { migrates: false, first: SERVICE_PRELUDE.to_owned(), ..Recipe::good(name) };
+        let recipe = Recipe { migrates: false, prelude: SERVICE_PRELUDE.to_owned(), ..Recipe::good(name) };
         let path = self.user.builder.build(&recipe)?;
         let release = if self.base.settings["store"]["kind"] == "nix" {
             format!("{path} --nix-key nix.secret")
@@ -147,7 +148,7 @@ impl Fleet {
         self.base.clone()
     }
 
-    pub(crate) fn traffic(&self) -> Traffic {
+    pub(crate) fn start_traffic(&self) -> Traffic {
         Traffic::start()
     }
 
@@ -189,10 +190,10 @@ impl Fleet {
 
     /// Waits for a host whose trial of this system is at this stage, and returns its index.
     pub(crate) async fn wait_for_stage(&self, system: &str, stage: Stage) -> Result<usize> {
-        let is_there =
+        let is_at_stage =
             |host: &Host| host.trial().is_some_and(|it| it.plan.new == system && it.stage == stage);
         wait(&format!("a trial is at {stage:?}"), async || {
-            self.hosts.iter().position(is_there).context("no host is at that stage")
+            self.hosts.iter().position(is_at_stage).context("no host is at that stage")
         })
         .await
     }
@@ -208,8 +209,8 @@ impl Fleet {
         self.hosts.iter().map(Host::service_pid).collect()
     }
 
-    pub(crate) fn boots(&self) -> Vec<usize> {
-        self.hosts.iter().map(Host::boots).collect()
+    pub(crate) fn boot_counts(&self) -> Vec<usize> {
+        self.hosts.iter().map(Host::boot_count).collect()
     }
 
     pub(crate) async fn events(&self, service: &str) -> Result<Vec<Value>> {
@@ -219,12 +220,12 @@ impl Fleet {
 }
 
 /// Repeats `attempt` until it succeeds.
-pub(crate) async fn wait<T>(what: &str, attempt: impl AsyncFn() -> Result<T>) -> Result<T> {
+pub(crate) async fn wait<T>(description: &str, attempt: impl AsyncFn() -> Result<T>) -> Result<T> {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         match attempt().await {
             Err(_) if Instant::now() < deadline => sleep(Duration::from_millis(300)).await,
-            result => return result.with_context(|| format!("waited {WAIT_TIMEOUT:?} for: {what}")),
+            result => return result.with_context(|| format!("waited {WAIT_TIMEOUT:?} for: {description}")),
         }
     }
 }

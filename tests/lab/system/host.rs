@@ -1,4 +1,4 @@
-//! A container that reboots by itself.
+//! A lab host: a container that can reboot itself.
 
 use std::{
     fs::{self, File},
@@ -20,19 +20,19 @@ const PATH: &str = "/usr/local/bin:/usr/sbin:/usr/bin";
 
 pub(crate) struct Host {
     pub(crate) name: String,
-    /// Its disk. Absolute links in it resolve only inside the host.
+    /// The root of the host's disk. Absolute links under it resolve only inside the host.
     pub(super) root: PathBuf,
     programs: PathBuf,
     firmware: Option<Child>,
 }
 
 impl Host {
-    pub(super) fn new(net: &Net, number: u8, durable: &Path, programs: &Path) -> Result<Self> {
+    pub(super) fn new(net: &Net, number: u8, disk_dir: &Path, programs: &Path) -> Result<Self> {
         let name = net::namespace(number);
         let address = net.add_host(number)?.to_string();
         let dir = format!("{TMPFS}/{name}");
-        let durable = durable.join(&name).display().to_string();
-        net::run(&[&format!("{FILES}/create-disk"), &dir, &durable, &address])?;
+        let disk_dir = disk_dir.join(&name).display().to_string();
+        net::run(&[&format!("{FILES}/create-disk"), &dir, &disk_dir, &address])?;
         let root = Path::new(&dir).join("root");
         fs::copy(format!("{FILES}/boot-loader"), root.join("boot-loader"))?;
         Ok(Self { name, root, programs: programs.to_owned(), firmware: None })
@@ -66,15 +66,15 @@ impl Host {
     }
 
     pub(crate) fn cut_power(&mut self) -> Result<()> {
-        // First, so that its connections time out instead of being reset.
+        // Take the link down first, so that the host's connections time out instead of being reset.
         net::run(&["ip", "-n", &self.name, "link", "set", "eth0", "down"])?;
-        kill(self.init()?, Signal::KILL)?;
+        kill(self.init_pid()?, Signal::KILL)?;
         self.firmware.take().context("the host is off")?.wait()?;
         Ok(())
     }
 
-    /// The host's first process, once it has left this machine's root.
-    fn init(&self) -> Result<i32> {
+    /// The pid of the host's init process. Fails until that process has switched to the host's root directory.
+    fn init_pid(&self) -> Result<i32> {
         let nspawn = children(self.firmware.as_ref().context("the host is off")?.id())?;
         let mut inner = nspawn.into_iter().flat_map(|pid| children(pid.unsigned_abs()).unwrap_or_default());
         let init = inner.rfind(|pid| Path::new(&format!("/proc/{pid}/root/etc/lab-host")).exists());
@@ -83,7 +83,7 @@ impl Host {
 
     /// Runs a script as root, and returns its trimmed output.
     pub(crate) fn shell(&self, script: &str) -> Result<String> {
-        let init = self.init()?.to_string();
+        let init = self.init_pid()?.to_string();
         let path = format!("PATH={PATH}");
         let output = net::run(&["env", "-i", &path, "nsenter", "--all", "-t", &init, "sh", "-ec", script]);
         Ok(output.with_context(|| self.name.clone())?.trim().to_owned())
@@ -91,13 +91,13 @@ impl Host {
 
     /// Checks that the host runs this system, and that its next boot would start it.
     pub(crate) fn assert_current_and_default(&self, system: &str) -> Result<()> {
-        let found = self.shell(
+        let actual = self.shell(
             "readlink -f /run/current-system /nix/var/nix/profiles/system
              grep -o -m 1 'init=[^ ]*' /boot/grub/grub.cfg
              sed -n '/^next_entry=./p' /boot/grub/grubenv",
         )?;
         let expected = format!("{system}\n{system}\ninit={system}/init");
-        ensure!(found == expected, "{} should run and boot {system}, but has:\n{found}", self.name);
+        ensure!(actual == expected, "{} should run and boot {system}, but has:\n{actual}", self.name);
         Ok(())
     }
 
@@ -109,7 +109,7 @@ impl Host {
         serde_json::from_str(&self.read("var/lib/deployinator/system/trial.json")).ok()
     }
 
-    pub(crate) fn boots(&self) -> usize {
+    pub(crate) fn boot_count(&self) -> usize {
         self.read("var/log/lab-boots").lines().count()
     }
 
@@ -135,7 +135,7 @@ impl Host {
 
 impl Drop for Host {
     fn drop(&mut self) {
-        // A host that is between two boots ends with the scenario's namespaces.
+        // This fails for a host that is between two boots. Such a host ends with the scenario's namespaces.
         let _ = self.cut_power();
     }
 }

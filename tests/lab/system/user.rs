@@ -37,11 +37,11 @@ impl User {
     pub(super) async fn new(hosts: u8) -> Result<Self> {
         fs::create_dir_all(TMPFS)?;
         net::run(&["mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", TMPFS])?;
-        let memory = Path::new(TMPFS);
+        let tmpfs = Path::new(TMPFS);
         let user = Self {
-            builder: Builder::new(memory)?,
-            cache: Cache::start(&memory.join("cache"), (LAB_ADDRESS, 8092).into()).await?,
-            home: memory.join("home"),
+            builder: Builder::new(tmpfs)?,
+            cache: Cache::start(&tmpfs.join("cache"), (LAB_ADDRESS, 8092).into()).await?,
+            home: tmpfs.join("home"),
             programs: Programs::find()?.agent.parent().context("missing parent directory")?.to_owned(),
             agents: (1..=hosts).map(|it| net::address(it).to_string()).collect::<Vec<_>>().join(","),
         };
@@ -95,7 +95,7 @@ impl User {
         self.shell(&format!("deployinator {arguments}"), code).await
     }
 
-    /// The same for a script. Lines are printed as they come, so that a timeout shows them too.
+    /// Like [`Self::cli`], for a shell script. Prints lines as they come, so that they are visible after a timeout too.
     pub(crate) async fn shell(&self, script: &str, code: i32) -> Result<String> {
         println!("$ {script}");
         let mut child = self.command(&format!("exec 2>&1\n{script}")).stdout(Stdio::piped()).spawn()?;

@@ -11,7 +11,7 @@ use super::keys::AwsFixture;
 /// Runs the check, and returns its exit code and the lines of its standard output.
 async fn check(fixture: &TestFleet, agent: &Agent) -> Result<(i32, Vec<String>)> {
     let mut command = Command::new(fixture.agent_program());
-    demo::cloud::without_own_account(command.as_std_mut());
+    demo::cloud::clear_aws_env(command.as_std_mut());
     command.args(["check", "--connect", "--config"]).arg(&agent.config);
     command.envs(agent.environment.iter().cloned()).kill_on_drop(true);
     let output = timeout(WAIT_TIMEOUT, command.output()).await??;
@@ -19,7 +19,7 @@ async fn check(fixture: &TestFleet, agent: &Agent) -> Result<(i32, Vec<String>)>
     Ok((output.status.code().context("missing exit code")?, lines))
 }
 
-/// Checks that only this step fails, and that its line has these words.
+/// Checks that only this step fails, and that its line contains `expected`.
 async fn assert_fails(fixture: &TestFleet, step: &str, expected: &str) -> Result<()> {
     let (code, lines) = check(fixture, &fixture.fleet.agents[0]).await?;
     let failed: Vec<_> = lines.iter().filter(|line| !line.starts_with("ok: ")).collect();
@@ -33,7 +33,7 @@ async fn assert_fails(fixture: &TestFleet, step: &str, expected: &str) -> Result
 
 #[tokio::test(flavor = "multi_thread")]
 async fn check_connect_reports_the_failing_step() -> Result<()> {
-    let mut setup = AwsFixture::by_aws(3).await?;
+    let mut setup = AwsFixture::with_iam_auth(3).await?;
     let cloud = &setup.cloud;
     let fixture = &mut setup.fixture;
     let config = AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[0].config);
@@ -56,7 +56,7 @@ async fn check_connect_reports_the_failing_step() -> Result<()> {
         ("channel", "s3:GetObject"),
         ("target groups", "elasticloadbalancing:DescribeTargetGroups"),
     ] {
-        cloud.control.add_fault(&Fault::of(action, FaultKind::Denied)).await?;
+        cloud.control.add_fault(&Fault::new(action, FaultKind::Denied)).await?;
         assert_fails(fixture, step, action).await?;
         cloud.control.clear_faults().await?;
     }

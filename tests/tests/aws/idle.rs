@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use demo::cloud::Cloud;
 use tests::poll_until;
 
-use crate::serving;
+use crate::serving_fleet;
 
 /// Each host's `DescribeTargetHealth` calls since the counters were reset.
 pub(crate) async fn health_calls(cloud: &Cloud) -> Result<BTreeMap<String, u64>> {
@@ -17,7 +17,7 @@ pub(crate) async fn health_calls(cloud: &Cloud) -> Result<BTreeMap<String, u64>>
 
 #[tokio::test(flavor = "multi_thread")]
 async fn followers_poll_health_only_without_a_leader() -> Result<()> {
-    let (cloud, mut fixture, _) = serving().await?;
+    let (cloud, mut fixture, _) = serving_fleet().await?;
     let leader = fixture.fleet.status().await?.leader.context("missing leader")?;
     cloud.control.reset_calls().await?;
     let calls = poll_until("the leader to poll three times", async || {
@@ -28,16 +28,16 @@ async fn followers_poll_health_only_without_a_leader() -> Result<()> {
     let mut others = calls.iter().filter(|(host, _)| **host != leader);
     assert!(others.all(|(_, calls)| *calls <= 1), "{leader} leads: {calls:?}");
 
-    let alone =
+    let survivor =
         fixture.fleet.agents.iter().position(|agent| agent.host != leader).context("missing follower")?;
-    for number in (0..3).filter(|number| *number != alone) {
+    for number in (0..3).filter(|number| *number != survivor) {
         fixture.fleet.kill(number)?;
     }
-    let host = fixture.fleet.agents[alone].host.clone();
+    let host = fixture.fleet.agents[survivor].host.clone();
     let before = health_calls(&cloud).await?.get(&host).copied().unwrap_or_default();
     poll_until("a leaderless host to poll target health", async || {
-        let now = health_calls(&cloud).await.ok()?.get(&host).copied().unwrap_or_default();
-        (before < now).then_some(())
+        let current = health_calls(&cloud).await.ok()?.get(&host).copied().unwrap_or_default();
+        (before < current).then_some(())
     })
     .await
 }

@@ -7,10 +7,10 @@ use std::{
 
 use anyhow::{Context, Result};
 use demo::{
-    cloud::{Cloud, quick},
+    cloud::{Cloud, fast_group_options},
     releases::Recipe,
 };
-use fakeaws::{Act, Fault, FaultKind, NewKey};
+use fakeaws::{Fault, FaultKind, InstanceAction, NewKey};
 use oidc::fake::Issuer;
 use tests::{TestFleet, expect_exit, poll_until, run_cli_with};
 
@@ -29,7 +29,7 @@ pub(crate) struct AwsFixture {
 impl AwsFixture {
     /// Creates hosts with certificates, without starting them.
     async fn new(hosts: usize) -> Result<Self> {
-        let cloud = Cloud::start(&quick()).await?;
+        let cloud = Cloud::start(&fast_group_options()).await?;
         let issuer = Issuer::start().await?;
         let fixture = TestFleet::in_cloud(hosts, &cloud, "").await?;
         let people = format!(
@@ -45,12 +45,13 @@ impl AwsFixture {
         }
         let key = cloud.control.make_key(&NewKey::user("engineer")).await?;
         let mut setup = Self { cloud, fixture, issuer, admin: Vec::new() };
-        setup.admin = setup.user(&[("AWS_ACCESS_KEY_ID", &key.id), ("AWS_SECRET_ACCESS_KEY", &key.secret)]);
+        setup.admin =
+            setup.user_environment(&[("AWS_ACCESS_KEY_ID", &key.id), ("AWS_SECRET_ACCESS_KEY", &key.secret)]);
         Ok(setup)
     }
 
     /// Starts a serving fleet whose hosts authenticate only by IAM role.
-    pub(crate) async fn by_aws(hosts: usize) -> Result<Self> {
+    pub(crate) async fn with_iam_auth(hosts: usize) -> Result<Self> {
         let mut setup = Self::new(hosts).await?;
         for number in 0..hosts {
             setup.start(number, "'aws'\nca = 'FOLDER/ca.crt'").await?;
@@ -60,7 +61,7 @@ impl AwsFixture {
         Ok(setup)
     }
 
-    pub(crate) fn user(&self, more: &[(&str, &str)]) -> Environment {
+    pub(crate) fn user_environment(&self, extra: &[(&str, &str)]) -> Environment {
         let api = self.cloud.account().api;
         let all = [
             ("DEPLOYINATOR_TLS", "aws:demo"),
@@ -70,12 +71,12 @@ impl AwsFixture {
             ("AWS_CONFIG_FILE", "/dev/null"),
             ("AWS_SHARED_CREDENTIALS_FILE", "/dev/null"),
         ];
-        all.iter().chain(more).map(|&(name, value)| (name.into(), value.into())).collect()
+        all.iter().chain(extra).map(|&(name, value)| (name.into(), value.into())).collect()
     }
 
-    /// Restarts an agent with the given `transport.tls`.
+    /// Restarts an agent with the given `transport.tls`, in which `FOLDER` stands for the agent's TLS directory.
     async fn start(&mut self, number: usize, tls: &str) -> Result<()> {
-        if self.fixture.fleet.agents[number].runs() {
+        if self.fixture.fleet.agents[number].is_running() {
             self.fixture.fleet.stop(number).await?;
         }
         let agent = &self.fixture.fleet.agents[number];
@@ -87,7 +88,7 @@ impl AwsFixture {
         self.fixture.fleet.start(number)
     }
 
-    async fn until(
+    async fn wait_for_output(
         &self,
         user: &Environment,
         at: usize,
@@ -107,11 +108,11 @@ impl AwsFixture {
     /// Waits until the fleet has a keyring and this many hosts.
     async fn wait_for_hosts(&self, at: usize, hosts: usize) -> Result<()> {
         let has_all = |output: &str| {
-            let shown: serde_json::Value = serde_json::from_str(output).unwrap_or_default();
-            shown["hosts"].as_array().is_some_and(|all| all.len() == hosts)
+            let cluster: serde_json::Value = serde_json::from_str(output).unwrap_or_default();
+            cluster["hosts"].as_array().is_some_and(|all| all.len() == hosts)
         };
-        self.until(&self.admin, at, "events", |output| output.contains("fleet level")).await?;
-        self.until(&self.admin, at, "cluster show --output json", has_all).await.map(drop)
+        self.wait_for_output(&self.admin, at, "events", |output| output.contains("fleet level")).await?;
+        self.wait_for_output(&self.admin, at, "cluster show --output json", has_all).await.map(drop)
     }
 
     async fn push(&self, user: &Environment, at: usize, name: &str) -> Result<()> {
@@ -131,7 +132,7 @@ impl AwsFixture {
     /// Waits until no running agent has this key in `keys.json`.
     async fn wait_for_revocation(&self, key: &str) -> Result<()> {
         let keyrings = || {
-            let running = self.fixture.fleet.agents.iter().filter(|agent| agent.runs());
+            let running = self.fixture.fleet.agents.iter().filter(|agent| agent.is_running());
             running.map(|agent| fs::read_to_string(agent.state.join("tls/keys.json")))
         };
         poll_until("the key is revoked", async || {
@@ -150,16 +151,16 @@ impl AwsFixture {
 #[tokio::test(flavor = "multi_thread")]
 async fn key_renewal_and_certificates_work_without_sts() -> Result<()> {
     // One host more than the maximum number of voters.
-    let mut setup = AwsFixture::by_aws(6).await?;
+    let mut setup = AwsFixture::with_iam_auth(6).await?;
     let hosts = format!("aws:demo/arn:aws:iam::{ACCOUNT}:role/host");
-    let mut job = setup.user(&[("DEPLOYINATOR_TLS", &hosts), ("DEPLOYINATOR_OIDC", "github")]);
+    let mut job = setup.user_environment(&[("DEPLOYINATOR_TLS", &hosts), ("DEPLOYINATOR_OIDC", "github")]);
     job.extend(setup.issuer.github_environment(&[("repository_id", "7")]));
     expect_exit(&setup.fixture, &job, 1, "whoami", (0, "ci, deployer")).await?;
     expect_exit(&setup.fixture, &job, 1, &format!("whoami --tls {hosts}2"), (5, "--tls names another role"))
         .await?;
     let impostor = setup.cloud.control.make_key(&NewKey::session("host", "engineer")).await?;
     let token = impostor.token.unwrap_or_default();
-    let impostor = setup.user(&[
+    let impostor = setup.user_environment(&[
         ("AWS_ACCESS_KEY_ID", &impostor.id),
         ("AWS_SECRET_ACCESS_KEY", &impostor.secret),
         ("AWS_SESSION_TOKEN", &token),
@@ -169,7 +170,7 @@ async fn key_renewal_and_certificates_work_without_sts() -> Result<()> {
     expect_exit(&setup.fixture, &setup.admin, 0, "status", (0, "rollout slots")).await?;
     assert_eq!(setup.sts_calls().await?, calls, "a known key should need no STS call");
 
-    setup.cloud.control.add_fault(&Fault::of("sts:*", FaultKind::Unavailable)).await?;
+    setup.cloud.control.add_fault(&Fault::new("sts:*", FaultKind::Unavailable)).await?;
     let mut old = Vec::new();
     for number in 0..6 {
         old.push(setup.key(number).await?);
@@ -179,14 +180,15 @@ async fn key_renewal_and_certificates_work_without_sts() -> Result<()> {
     for key in &old {
         setup.wait_for_revocation(key).await?;
     }
-    // The new keys were never shown to STS, and a person's key that is in use outlasts its 30 days.
+    // The hosts' new keys must work although STS has never verified them. A user's key that is in use must also keep
+    // working past its 30 days, so backdate the users' key files.
     for file in fs::read_dir(setup.fixture.dir().join("deployinator/keys/demo"))? {
         let file = file?.path();
         if file.extension().is_some_and(|end| end == "key") {
             File::open(file)?.set_modified(SystemTime::UNIX_EPOCH)?;
         }
     }
-    setup.until(&setup.admin, 0, "status", |output| !output.contains("unreachable")).await?;
+    setup.wait_for_output(&setup.admin, 0, "status", |output| !output.contains("unreachable")).await?;
     setup.push(&setup.admin, 0, "release-2").await?;
 
     let key = setup.key(5).await?;
@@ -203,35 +205,38 @@ async fn key_renewal_and_certificates_work_without_sts() -> Result<()> {
     expect_exit(&setup.fixture, &[], 5, &format!("cluster require-tls --agent-key {key}"), (0, "")).await?;
 
     let key = setup.key(1).await?;
-    setup.fixture.fleet.lose(1)?;
-    setup.cloud.control.act(&setup.fixture.fleet.agents[1].host, Act::Terminate).await?;
+    setup.fixture.fleet.destroy_host(1)?;
+    setup.cloud.control.act(&setup.fixture.fleet.agents[1].host, InstanceAction::Terminate).await?;
     setup.wait_for_revocation(&key).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn second_key_needs_removal_and_restore_drops_keys() -> Result<()> {
-    let mut setup = AwsFixture::by_aws(3).await?;
+    let mut setup = AwsFixture::with_iam_auth(3).await?;
     let host = setup.fixture.fleet.agents[2].host.clone();
     let first = setup.key(2).await?;
     let guest = setup.cloud.control.make_key(&NewKey::user("guest")).await?;
-    let guest = setup.user(&[("AWS_ACCESS_KEY_ID", &guest.id), ("AWS_SECRET_ACCESS_KEY", &guest.secret)]);
+    let guest =
+        setup.user_environment(&[("AWS_ACCESS_KEY_ID", &guest.id), ("AWS_SECRET_ACCESS_KEY", &guest.secret)]);
     expect_exit(&setup.fixture, &guest, 0, "whoami", (0, "aws.guest, viewer")).await?;
     let backup = setup.fixture.dir().join("backup").display().to_string();
     expect_exit(&setup.fixture, &setup.admin, 0, &format!("cluster backup --to {backup}"), (0, "")).await?;
-    setup.fixture.fleet.lose(2)?;
+    setup.fixture.fleet.destroy_host(2)?;
     setup.fixture.fleet.start(2)?;
     let second = setup.key(2).await?;
     setup
-        .until(&setup.admin, 0, "events", |output| {
+        .wait_for_output(&setup.admin, 0, "events", |output| {
             output.contains(&format!("a second key was refused, {second}"))
         })
         .await?;
-    setup.until(&setup.admin, 0, &format!("hosts remove {host} --reason disk --yes"), |_| true).await?;
+    setup
+        .wait_for_output(&setup.admin, 0, &format!("hosts remove {host} --reason disk --yes"), |_| true)
+        .await?;
     setup.wait_for_revocation(&first).await?;
-    let events = setup.until(&setup.admin, 2, "events", |_| true).await?;
+    let events = setup.wait_for_output(&setup.admin, 2, "events", |_| true).await?;
     assert_eq!(events.matches("a second key").count(), 1, "{events}");
 
-    (0..3).try_for_each(|number| setup.fixture.fleet.lose(number))?;
+    (0..3).try_for_each(|number| setup.fixture.fleet.destroy_host(number))?;
     setup.fixture.fleet.start_all()?;
     setup.wait_for_hosts(0, 3).await?;
     let all =
@@ -239,9 +244,9 @@ async fn second_key_needs_removal_and_restore_drops_keys() -> Result<()> {
     let recover = format!("cluster recover --from {backup} --lost {all} --reason fire --yes");
     expect_exit(&setup.fixture, &setup.admin, 0, &recover, (0, "was rebuilt")).await?;
     for number in 0..3 {
-        setup.until(&setup.admin, number, "status", |output| output.contains("cluster r")).await?;
+        setup.wait_for_output(&setup.admin, number, "status", |output| output.contains("cluster r")).await?;
     }
-    assert!(fs::read_to_string(&backup)?.contains("guest"), "the backup has its key");
+    assert!(fs::read_to_string(&backup)?.contains("guest"), "the backup should contain the guest's key");
     setup.wait_for_revocation("guest").await
 }
 
@@ -249,14 +254,15 @@ async fn second_key_needs_removal_and_restore_drops_keys() -> Result<()> {
 async fn fleet_switches_between_certificates_and_aws() -> Result<()> {
     let mut setup = AwsFixture::new(3).await?;
     setup.fixture.fleet.start_all()?;
-    setup.fixture.fleet.formed().await?;
+    setup.fixture.fleet.wait_until_formed().await?;
     let both = "['aws', 'FOLDER']";
-    let by_aws = setup.admin.clone();
-    let steps = [(both, Vec::new()), ("'aws'", by_aws.clone()), (both, by_aws), ("'FOLDER'", Vec::new())];
+    let aws_admin = setup.admin.clone();
+    let steps =
+        [(both, Vec::new()), ("'aws'", aws_admin.clone()), (both, aws_admin), ("'FOLDER'", Vec::new())];
     for (step, (tls, user)) in steps.into_iter().enumerate() {
         for number in 0..3 {
             setup.start(number, tls).await?;
-            setup.until(&user, number, "status", |output| !output.contains("unreachable")).await?;
+            setup.wait_for_output(&user, number, "status", |output| !output.contains("unreachable")).await?;
             if number == 1 {
                 setup.push(&user, number, &format!("release-{step}")).await?;
             }
@@ -270,32 +276,39 @@ async fn fleet_switches_between_certificates_and_aws() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn viewer_signs_in_while_the_leader_cannot_use_sts() -> Result<()> {
-    let mut setup = AwsFixture::by_aws(3).await?;
+    let mut setup = AwsFixture::with_iam_auth(3).await?;
     // This second fake AWS knows none of the access keys.
-    let other = Cloud::start(&quick()).await?;
-    let leader = async |setup: &AwsFixture, at| {
-        let leads = |output: &str| {
+    let other = Cloud::start(&fast_group_options()).await?;
+    let wait_for_leader = async |setup: &AwsFixture, at| {
+        let parse_leader = |output: &str| {
             let status: serde_json::Value = serde_json::from_str(output).ok()?;
             status["leader"].as_str().filter(|_| status["stale"] != true).map(String::from)
         };
-        let output =
-            setup.until(&setup.admin, at, "status --output json", |output| leads(output).is_some()).await?;
-        setup.fixture.number(&leads(&output).context("missing leader")?)
+        let output = setup
+            .wait_for_output(&setup.admin, at, "status --output json", |output| {
+                parse_leader(output).is_some()
+            })
+            .await?;
+        setup.fixture.number(&parse_leader(&output).context("missing leader")?)
     };
     for number in 0..3 {
-        leader(&setup, number).await?;
+        wait_for_leader(&setup, number).await?;
         setup.fixture.fleet.agents[number]
             .environment
             .push(("AWS_ENDPOINT_URL_STS".into(), other.account().api));
         setup.start(number, "'aws'").await?;
     }
-    let follower = setup.fixture.other_than(&[leader(&setup, 2).await?])?;
+    let follower = setup.fixture.other_than(&[wait_for_leader(&setup, 2).await?])?;
     let guest = setup.cloud.control.make_key(&NewKey::user("guest")).await?;
-    let guest = setup.user(&[("AWS_ACCESS_KEY_ID", &guest.id), ("AWS_SECRET_ACCESS_KEY", &guest.secret)]);
+    let guest =
+        setup.user_environment(&[("AWS_ACCESS_KEY_ID", &guest.id), ("AWS_SECRET_ACCESS_KEY", &guest.secret)]);
     expect_exit(&setup.fixture, &guest, follower, "whoami", (5, "does not accept the proof")).await?;
 
     setup.fixture.fleet.agents[follower].environment.pop();
     setup.start(follower, "'aws'").await?;
-    leader(&setup, follower).await?;
-    setup.until(&guest, follower, "whoami", |output| output.contains("aws.guest, viewer")).await.map(drop)
+    wait_for_leader(&setup, follower).await?;
+    setup
+        .wait_for_output(&guest, follower, "whoami", |output| output.contains("aws.guest, viewer"))
+        .await
+        .map(drop)
 }

@@ -4,18 +4,18 @@ use std::{fs, time::Duration};
 
 use anyhow::{Context, Result};
 use demo::{
-    cloud::{Cloud, quick},
+    cloud::{Cloud, fast_group_options},
     fleet::SERVICE,
     releases::Recipe,
 };
 use fakeaws::{LaunchHook, LifecycleState, ScalingOptions, TerminationHook};
-use tests::{TestFleet, answer, policy, poll_until, run_ok, wait_for_output};
+use tests::{TestFleet, policy, poll_until, query_release, run_ok, wait_for_output};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpListener,
 };
 
-use super::{scaling::belongs_to_group, serving};
+use super::{scaling::add_to_scaling_group, serving_fleet};
 
 const COMPLETE: &str = "autoscaling:CompleteLifecycleAction";
 const HEARTBEAT: &str = "autoscaling:RecordLifecycleActionHeartbeat";
@@ -40,16 +40,16 @@ async fn scale_out(cloud: &Cloud, fixture: &mut TestFleet, timeout: Duration) ->
     let number = fixture.fleet.add()?;
     let host = fixture.fleet.agents[number].host.clone();
     cloud.launch(&fixture.fleet.agents[number]).await?;
-    belongs_to_group(cloud, &host, &hooks(timeout)).await?;
+    add_to_scaling_group(cloud, &host, &hooks(timeout)).await?;
     cloud.control.scale_out(&host).await?;
     fixture.fleet.start(number)?;
     Ok(host)
 }
 
-async fn formed(cloud: &Cloud, hosts: usize, settings: &str) -> Result<TestFleet> {
+async fn start_fleet(cloud: &Cloud, hosts: usize, settings: &str) -> Result<TestFleet> {
     let mut fixture = TestFleet::in_cloud(hosts, cloud, settings).await?;
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     wait_for_output(&fixture, "secrets list", "web has no secrets").await?;
     Ok(fixture)
 }
@@ -64,9 +64,9 @@ async fn state(cloud: &Cloud, host: &str) -> Option<LifecycleState> {
     cloud.control.lifecycle_states("web").await.ok()?.remove(host)
 }
 
-async fn wait_for_lifecycle_state(cloud: &Cloud, host: &str, wanted: LifecycleState) -> Result<()> {
-    let has_reached = async || (state(cloud, host).await? == wanted).then_some(());
-    poll_until(&format!("{host} is {wanted:?}"), has_reached).await
+async fn wait_for_lifecycle_state(cloud: &Cloud, host: &str, expected: LifecycleState) -> Result<()> {
+    let has_reached = async || (state(cloud, host).await? == expected).then_some(());
+    poll_until(&format!("{host} is {expected:?}"), has_reached).await
 }
 
 async fn calls(cloud: &Cloud, host: &str, action: &str) -> Option<u64> {
@@ -74,7 +74,7 @@ async fn calls(cloud: &Cloud, host: &str, action: &str) -> Option<u64> {
     Some(counts.iter().filter(|it| it.caller == host && it.action == action).map(|it| it.calls).sum())
 }
 
-/// Checks that a host without targets extends its termination hook instead of completing it.
+/// Waits until the host is deregistered, then checks that it extends its termination hook instead of completing it.
 async fn assert_delays_termination(cloud: &Cloud, host: &str) -> Result<()> {
     poll_until("the target is deregistered", async || {
         cloud.control.targets(SERVICE).await.ok()?.iter().all(|it| it.id != host).then_some(())
@@ -112,14 +112,15 @@ async fn wait_for_notification(listener: &TcpListener, text: &str) -> Result<()>
 
 #[tokio::test(flavor = "multi_thread")]
 async fn launch_hook_completes_only_once_the_service_serves() -> Result<()> {
-    let cloud = Cloud::start(&quick()).await?;
-    let mut fixture = formed(&cloud, 1, "").await?;
+    let cloud = Cloud::start(&fast_group_options()).await?;
+    let mut fixture = start_fleet(&cloud, 1, "").await?;
     let gate = fixture.dir().join("closed");
     let waiting = fixture.dir().join("waiting");
-    let first = format!("while [ -e {} ]; do echo >> {}; sleep 0.1; done", gate.display(), waiting.display());
-    let source = fixture.release(&Recipe { first, ..Recipe::good("release-1") })?;
+    let prelude =
+        format!("while [ -e {} ]; do echo >> {}; sleep 0.1; done", gate.display(), waiting.display());
+    let source = fixture.release(&Recipe { prelude, ..Recipe::good("release-1") })?;
     let push = fixture.push(&source, policy()).await?;
-    assert_eq!(fixture.watch(&push).ended().await?.exit_code, 0);
+    assert_eq!(fixture.watch(&push).wait_for_end().await?.exit_code, 0);
 
     fs::write(&gate, "")?;
     let host = scale_out(&cloud, &mut fixture, NEVER).await?;
@@ -140,15 +141,15 @@ async fn launch_hook_completes_only_once_the_service_serves() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn launch_hook_completes_without_a_release() -> Result<()> {
-    let cloud = Cloud::start(&quick()).await?;
-    let mut fixture = formed(&cloud, 1, "").await?;
+    let cloud = Cloud::start(&fast_group_options()).await?;
+    let mut fixture = start_fleet(&cloud, 1, "").await?;
     let host = scale_out(&cloud, &mut fixture, NEVER).await?;
     wait_for_lifecycle_state(&cloud, &host, LifecycleState::InService).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn launch_hook_completes_with_a_stopped_service() -> Result<()> {
-    let (cloud, mut fixture, _) = serving().await?;
+    let (cloud, mut fixture, _) = serving_fleet().await?;
     run_ok(&fixture, &[0], "stop web --reason test --yes --wait").await?;
     let host = scale_out(&cloud, &mut fixture, NEVER).await?;
     wait_for_lifecycle_state(&cloud, &host, LifecycleState::InService).await?;
@@ -159,8 +160,8 @@ async fn launch_hook_completes_with_a_stopped_service() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn host_without_a_secrets_grant_is_abandoned() -> Result<()> {
-    let cloud = Cloud::start(&quick()).await?;
-    let mut fixture = formed(&cloud, 1, "").await?;
+    let cloud = Cloud::start(&fast_group_options()).await?;
+    let mut fixture = start_fleet(&cloud, 1, "").await?;
     let output = import_secret(&fixture).await?;
     assert!(output.contains("deployinator secrets grant --future-hosts --service web"), "{output}");
     fixture.serve(&Recipe::good("release-1")).await?;
@@ -168,7 +169,7 @@ async fn host_without_a_secrets_grant_is_abandoned() -> Result<()> {
     let host = scale_out(&cloud, &mut fixture, Duration::from_secs(15)).await?;
     wait_for_output(&fixture, "status", &format!("deployinator secrets grant {host} --service web")).await?;
     wait_for_lifecycle_state(&cloud, &host, LifecycleState::Terminated).await?;
-    fixture.fleet.lose(1)?;
+    fixture.fleet.destroy_host(1)?;
 
     run_ok(&fixture, &[0], "secrets grant --future-hosts").await?;
     let host = scale_out(&cloud, &mut fixture, NEVER).await?;
@@ -180,12 +181,12 @@ async fn last_secret_copy_delays_termination() -> Result<()> {
     let receiver = TcpListener::bind("127.0.0.1:0").await?;
     let url = tempfile::NamedTempFile::new()?;
     fs::write(&url, format!("http://{}/", receiver.local_addr()?))?;
-    let cloud = Cloud::start(&quick()).await?;
+    let cloud = Cloud::start(&fast_group_options()).await?;
     let notify = format!("[notify.team]\nformat = 'slack'\nurl_file = {:?}\n", url.path());
-    let mut fixture = formed(&cloud, 1, &notify).await?;
+    let mut fixture = start_fleet(&cloud, 1, &notify).await?;
     import_secret(&fixture).await?;
     let old = fixture.fleet.agents[0].host.clone();
-    belongs_to_group(&cloud, &old, &hooks(NEVER)).await?;
+    add_to_scaling_group(&cloud, &old, &hooks(NEVER)).await?;
     let new = scale_out(&cloud, &mut fixture, NEVER).await?;
     wait_for_lifecycle_state(&cloud, &new, LifecycleState::InService).await?;
 
@@ -205,15 +206,15 @@ async fn last_secret_copy_delays_termination() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn last_upload_copy_delays_termination() -> Result<()> {
-    let cloud = Cloud::start(&quick()).await?;
-    // Otherwise the hosts would read the directory from this machine.
-    let mut fixture = formed(&cloud, 1, "sources = ['upload']\n").await?;
+    let cloud = Cloud::start(&fast_group_options()).await?;
+    // Allow only uploads. Otherwise the hosts would read the release's directory directly from this machine.
+    let mut fixture = start_fleet(&cloud, 1, "sources = ['upload']\n").await?;
     fixture.set_policy("").await?;
     let source = fixture.release(&Recipe::good("release-1"))?;
     run_ok(&fixture, &[0], &format!("push {source} --wait")).await?;
-    let release = answer(fixture.fleet.agents[0].address.ip()).await?;
+    let release = query_release(fixture.fleet.agents[0].address.ip()).await?;
     let old = fixture.fleet.agents[0].host.clone();
-    belongs_to_group(&cloud, &old, &hooks(NEVER)).await?;
+    add_to_scaling_group(&cloud, &old, &hooks(NEVER)).await?;
 
     cloud.control.scale_in(&old).await?;
     wait_for_output(&fixture, "status", "is being terminated, and has the last copy of release").await?;
@@ -222,8 +223,8 @@ async fn last_upload_copy_delays_termination() -> Result<()> {
     let new = scale_out(&cloud, &mut fixture, NEVER).await?;
     wait_for_lifecycle_state(&cloud, &old, LifecycleState::Terminated).await?;
     assert_eq!(calls(&cloud, &old, COMPLETE).await, Some(1));
-    fixture.fleet.lose(0)?;
+    fixture.fleet.destroy_host(0)?;
     wait_for_lifecycle_state(&cloud, &new, LifecycleState::InService).await?;
-    assert_eq!(answer(fixture.fleet.agents[1].address.ip()).await?, release);
+    assert_eq!(query_release(fixture.fleet.agents[1].address.ip()).await?, release);
     Ok(())
 }

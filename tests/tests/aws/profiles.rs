@@ -23,23 +23,24 @@ const SSO_CACHE: &str = ".aws/sso/cache/71b21161ffa1e6516bcc072aaf5ef38cbe85b511
 const PAST: &str = "2020-01-01T00:00:00Z";
 const FUTURE: &str = "2100-01-01T00:00:00Z";
 /// The only access or refresh token that the fake accepts.
-const VALID: &str = "valid-token";
+const VALID_TOKEN: &str = "valid-token";
 
 /// A fake of Identity Center's portal and token service, and of the sign-in service.
 async fn sign_in_services(listener: TcpListener, key: AccessKey) {
     let mut connections = JoinSet::new();
     while let Ok((stream, _)) = listener.accept().await {
         let key = key.clone();
-        let service = service_fn(move |request| answer(request, key.clone()));
+        let service = service_fn(move |request| respond(request, key.clone()));
         connections.spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), service));
     }
 }
 
-async fn answer(request: Request<Incoming>, key: AccessKey) -> Result<Response<Full<Bytes>>, Infallible> {
+async fn respond(request: Request<Incoming>, key: AccessKey) -> Result<Response<Full<Bytes>>, Infallible> {
     let (head, body) = request.into_parts();
     let body = body.collect().await.map(|body| body.to_bytes()).unwrap_or_default();
-    let refreshes = serde_json::from_slice::<Value>(&body).is_ok_and(|body| body["refreshToken"] == VALID);
-    let is_signed_in = head.headers.get("x-amz-sso_bearer_token").is_some_and(|token| token == VALID);
+    let can_refresh =
+        serde_json::from_slice::<Value>(&body).is_ok_and(|body| body["refreshToken"] == VALID_TOKEN);
+    let is_signed_in = head.headers.get("x-amz-sso_bearer_token").is_some_and(|token| token == VALID_TOKEN);
     let mut key = json!({ "accessKeyId": key.id, "secretAccessKey": key.secret, "sessionToken": key.token });
     let (status, error, body) = match head.uri.path() {
         "/federation/credentials" if is_signed_in => {
@@ -49,12 +50,12 @@ async fn answer(request: Request<Incoming>, key: AccessKey) -> Result<Response<F
         "/federation/credentials" => {
             (401, "UnauthorizedException", json!({ "message": "Session token not found or invalid" }))
         }
-        "/token" if refreshes => (200, "", json!({ "accessToken": VALID, "expiresIn": 3600 })),
+        "/token" if can_refresh => (200, "", json!({ "accessToken": VALID_TOKEN, "expiresIn": 3600 })),
         "/token" => (400, "InvalidGrantException", json!({ "error": "invalid_grant" })),
-        "/v1/token" if refreshes && head.headers.contains_key("dpop") => (
+        "/v1/token" if can_refresh && head.headers.contains_key("dpop") => (
             200,
             "",
-            json!({ "accessToken": key, "tokenType": "aws_sigv4", "expiresIn": 900, "refreshToken": VALID }),
+            json!({ "accessToken": key, "tokenType": "aws_sigv4", "expiresIn": 900, "refreshToken": VALID_TOKEN }),
         ),
         "/v1/token" => (
             401,
@@ -77,8 +78,8 @@ struct User {
 }
 
 impl User {
-    async fn with(profile: &str) -> Result<Self> {
-        let setup = AwsFixture::by_aws(1).await?;
+    async fn with_profile(profile: &str) -> Result<Self> {
+        let setup = AwsFixture::with_iam_auth(1).await?;
         let key = setup.cloud.control.make_key(&NewKey::session("Developer", "ann")).await?;
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let endpoint = format!("http://{}", listener.local_addr()?);
@@ -99,7 +100,7 @@ impl User {
     async fn whoami(&self, expected: (i32, &str)) -> Result<String> {
         let settings = tempfile::tempdir_in(&self.home)?;
         let config = self.home.join(".aws/config");
-        let environment = self.setup.user(&[
+        let environment = self.setup.user_environment(&[
             ("HOME", &self.home.to_string_lossy()),
             ("XDG_CONFIG_HOME", &settings.path().to_string_lossy()),
             ("AWS_CONFIG_FILE", &config.to_string_lossy()),
@@ -107,7 +108,7 @@ impl User {
             ("AWS_ENDPOINT_URL_SSO", &self.endpoint),
             ("AWS_ENDPOINT_URL_SSO_OIDC", &self.endpoint),
             ("AWS_ENDPOINT_URL_SIGNIN", &self.endpoint),
-            // A request that ignored these endpoints would end at the fake too.
+            // The fake is also the proxy, so a request that ignores these endpoints still cannot reach the real AWS.
             ("HTTPS_PROXY", &self.endpoint),
             ("NO_PROXY", ""),
         ]);
@@ -119,16 +120,18 @@ const SIGNED_IN: (i32, &str) = (0, "authenticated by aws");
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sso_profile_works_until_its_session_expires() -> Result<()> {
-    let user = User::with(
+    let user = User::with_profile(
         "sso_session = company\nsso_account_id = 123456789012\nsso_role_name = Developer\n\
          [sso-session company]\nsso_region = eu-central-1\nsso_start_url = https://company.example/start",
     )
     .await?;
     let expired = (5, "if your session has expired, run `aws sso login --profile work`");
     user.whoami(expired).await?;
-    for (access, expires, refresh, expected) in
-        [(VALID, FUTURE, "old", SIGNED_IN), ("old", PAST, VALID, SIGNED_IN), ("old", PAST, "old", expired)]
-    {
+    for (access, expires, refresh, expected) in [
+        (VALID_TOKEN, FUTURE, "old", SIGNED_IN),
+        ("old", PAST, VALID_TOKEN, SIGNED_IN),
+        ("old", PAST, "old", expired),
+    ] {
         let token = json!({
             "accessToken": access, "expiresAt": expires, "refreshToken": refresh,
             "clientId": "client", "clientSecret": "secret", "registrationExpiresAt": FUTURE,
@@ -141,7 +144,7 @@ async fn sso_profile_works_until_its_session_expires() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn aws_login_profile_works_until_its_session_expires() -> Result<()> {
-    let user = User::with(&format!("login_session = {LOGIN_SESSION}")).await?;
+    let user = User::with_profile(&format!("login_session = {LOGIN_SESSION}")).await?;
     // A P-256 key whose bytes are all 1.
     let label = "EC PRIVATE KEY";
     let der = format!("MCUCAQEEIAEB{}", "AQEB".repeat(10));
@@ -149,7 +152,7 @@ async fn aws_login_profile_works_until_its_session_expires() -> Result<()> {
     let expired = (5, "if your session has expired, run `aws login --profile work`");
     for (secret, expires, refresh, expected) in [
         (user.key.secret.as_str(), FUTURE, "old", SIGNED_IN),
-        ("old", PAST, VALID, SIGNED_IN),
+        ("old", PAST, VALID_TOKEN, SIGNED_IN),
         ("old", PAST, "old", expired),
     ] {
         let access = json!({
@@ -167,7 +170,7 @@ async fn aws_login_profile_works_until_its_session_expires() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn credential_process_runs_once_and_hides_stderr() -> Result<()> {
-    let user = User::with("credential_process = sh $HOME/process").await?;
+    let user = User::with_profile("credential_process = sh $HOME/process").await?;
     let AccessKey { id, secret, token } = &user.key;
     let output = json!({ "Version": 1, "AccessKeyId": id, "SecretAccessKey": secret, "SessionToken": token });
     user.write("process", &format!("echo run >> \"$HOME/runs\"\necho '{output}'\n"))?;

@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use api::v1::{self, HostPhase};
 use bytes::Bytes;
 use demo::{
-    cloud::{Cloud, quick},
+    cloud::{Cloud, fast_group_options},
     fleet::{SERVICE, SERVICE_PORT},
     releases::Recipe,
 };
@@ -13,7 +13,7 @@ use http_body_util::Full;
 use hyper::Request;
 use tests::{TestFleet, WAIT_TIMEOUT, policy};
 
-use crate::in_phase;
+use crate::host_in_phase;
 
 /// Registers an address manually, as an operator does for hosts outside the group's VPC.
 async fn register_by_hand(cloud: &Cloud, ip: &str) -> Result<()> {
@@ -36,11 +36,11 @@ async fn register_by_hand(cloud: &Cloud, ip: &str) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restarted_agent_reregisters_with_the_same_zone() -> Result<()> {
-    let ips = GroupOptions { target_type: TargetType::Ip, ..quick() };
+    let ips = GroupOptions { target_type: TargetType::Ip, ..fast_group_options() };
     let cloud = Cloud::start(&ips).await?;
     let mut fixture = TestFleet::in_cloud(3, &cloud, "").await?;
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     fixture.serve(&Recipe::good("release-1")).await?;
     for agent in &fixture.fleet.agents {
         register_by_hand(&cloud, &agent.address.ip().to_string()).await?;
@@ -50,12 +50,12 @@ async fn restarted_agent_reregisters_with_the_same_zone() -> Result<()> {
     let source = fixture.release(&Recipe { start_ms: 2_000, ..Recipe::good("release-2") })?;
     let push = fixture.push(&source, policy()).await?;
     let phase = HostPhase::Probing;
-    let probes = |status: &v1::StatusResponse| in_phase(status, phase).is_some();
-    let status = fixture.fleet.wait_for("a host probes", WAIT_TIMEOUT, probes).await?;
-    let number = fixture.number(&in_phase(&status, phase).context("missing host")?)?;
+    let is_probing = |status: &v1::StatusResponse| host_in_phase(status, phase).is_some();
+    let status = fixture.fleet.wait_for("a host probes", WAIT_TIMEOUT, is_probing).await?;
+    let number = fixture.number(&host_in_phase(&status, phase).context("missing host")?)?;
     fixture.fleet.kill(number)?;
     fixture.fleet.start(number)?;
-    let ended = fixture.watch(&push).ended().await?;
+    let ended = fixture.watch(&push).wait_for_end().await?;
     ensure!(ended.exit_code == 0, "{ended:#?}");
     let targets = cloud.control.targets(SERVICE).await?;
     ensure!(targets.len() == 3 && targets.iter().all(|target| target.state == "healthy"), "{targets:?}");

@@ -5,17 +5,17 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use api::v1;
 use demo::{
-    cloud::{Cloud, TAG, quick},
+    cloud::{Cloud, TAG, fast_group_options},
     fleet::SERVICE,
     load::{Load, LoadOptions, Totals},
 };
 use fakeaws::{Fault, FaultKind, GroupOptions, SCALING_TAG, ScalingOptions, TerminationHook};
-use tests::{TestFleet, WAIT_TIMEOUT, answer, host, phase_of, poll_until};
+use tests::{TestFleet, WAIT_TIMEOUT, host, phase_of, poll_until, query_release};
 
-use super::{serving, serving_behind};
+use super::{serving_fleet, serving_fleet_with};
 
 /// Adds a host's instance to an Auto Scaling group.
-pub(super) async fn belongs_to_group(cloud: &Cloud, host: &str, options: &ScalingOptions) -> Result<()> {
+pub(super) async fn add_to_scaling_group(cloud: &Cloud, host: &str, options: &ScalingOptions) -> Result<()> {
     let tags = [TAG, (SCALING_TAG, "web")].map(|(name, value)| (name.to_owned(), value.to_owned()));
     cloud.control.put_scaling_group("web", options).await?;
     cloud.control.set_tags(host, &tags.into()).await?;
@@ -25,8 +25,9 @@ pub(super) async fn belongs_to_group(cloud: &Cloud, host: &str, options: &Scalin
 /// Scales a host in under load, and kills it once its instance is terminated. Returns the request totals.
 async fn scale_in_under_load(cloud: &Cloud, fixture: &mut TestFleet, number: usize) -> Result<Totals> {
     // Enough long requests that every host has some in flight when it is killed.
-    let options = LoadOptions { long_workers: 24, long_ms: 2_000..=3_000, ..LoadOptions::new(cloud.front) };
-    let load = Load::start_for_test(LoadOptions { think: tests::THINK_TIME, ..options });
+    let options =
+        LoadOptions { long_workers: 24, long_ms: 2_000..=3_000, ..LoadOptions::new(cloud.listener_address) };
+    let load = Load::start_for_test(LoadOptions { think_time: tests::THINK_TIME, ..options });
     let victim = fixture.fleet.agents[number].host.clone();
     poll_until("the host has requests in flight", async || {
         let targets = cloud.control.targets(SERVICE).await.ok()?;
@@ -39,21 +40,21 @@ async fn scale_in_under_load(cloud: &Cloud, fixture: &mut TestFleet, number: usi
         instances.into_iter().find(|instance| instance.id == victim && instance.state != "running")
     })
     .await?;
-    fixture.fleet.lose(number)?;
+    fixture.fleet.destroy_host(number)?;
     Ok(load.stop().await)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn scale_in_drains_the_host_and_fails_no_request() -> Result<()> {
-    // Longer than the hook waits without a heartbeat.
-    let drain = GroupOptions { deregistration_delay: Duration::from_secs(6), ..quick() };
-    let (cloud, mut fixture, _) = serving_behind(&drain).await?;
+    // The drain takes longer than the hook's timeout, so the agent has to extend the hook with heartbeats.
+    let drain = GroupOptions { deregistration_delay: Duration::from_secs(6), ..fast_group_options() };
+    let (cloud, mut fixture, _) = serving_fleet_with(&drain).await?;
     let hook =
         TerminationHook { name: "deployinator".into(), timeout: Duration::from_secs(5), notifies: None };
     let before_hooks = Duration::from_secs(1);
     let options = ScalingOptions { hooks: vec![hook], before_hooks, ..ScalingOptions::default() };
     for agent in &fixture.fleet.agents {
-        belongs_to_group(&cloud, &agent.host, &options).await?;
+        add_to_scaling_group(&cloud, &agent.host, &options).await?;
     }
     let totals = scale_in_under_load(&cloud, &mut fixture, 2).await?;
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
@@ -62,7 +63,7 @@ async fn scale_in_drains_the_host_and_fails_no_request() -> Result<()> {
 
     // Control case: this host cannot see the termination notice, so its hook times out.
     let unaware = fixture.fleet.agents[1].host.clone();
-    let fault = Fault::of("imds:meta-data/autoscaling/*", FaultKind::Denied).by(&unaware);
+    let fault = Fault::new("imds:meta-data/autoscaling/*", FaultKind::Denied).for_caller(&unaware);
     cloud.control.add_fault(&fault).await?;
     let totals = scale_in_under_load(&cloud, &mut fixture, 1).await?;
     assert!(totals.failed > 0, "the load should detect an undrained host: {totals:#?}");
@@ -71,7 +72,7 @@ async fn scale_in_drains_the_host_and_fails_no_request() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn spot_interruption_drains_even_without_quorum() -> Result<()> {
-    let (cloud, mut fixture, first) = serving().await?;
+    let (cloud, mut fixture, first) = serving_fleet().await?;
     let release = first.release.context("missing release")?.id;
     let victim = fixture.fleet.agents[0].host.clone();
     cloud.control.interrupt(&victim, Some("terminate")).await?;
@@ -81,9 +82,9 @@ async fn spot_interruption_drains_even_without_quorum() -> Result<()> {
     assert_eq!(by.name, "a spot interruption");
     assert!(by.reason.starts_with("EC2 is to terminate the instance at 20"), "{by:?}");
     cloud.control.interrupt(&victim, None).await?;
-    let status = fixture.all_on(&release).await?;
-    let back = host(&status, &victim).context("missing host")?;
-    assert_eq!((&back.excluded, &back.parked), (&None, &None));
+    let status = fixture.wait_until_all_serve(&release).await?;
+    let readmitted = host(&status, &victim).context("missing host")?;
+    assert_eq!((&readmitted.excluded, &readmitted.parked), (&None, &None));
 
     for number in [1, 2] {
         fixture.fleet.kill(number)?;
@@ -95,7 +96,7 @@ async fn spot_interruption_drains_even_without_quorum() -> Result<()> {
     })
     .await?;
     assert_eq!(
-        answer(fixture.fleet.agents[0].address.ip()).await?,
+        query_release(fixture.fleet.agents[0].address.ip()).await?,
         release,
         "the service should keep running"
     );

@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::{Result, ensure};
 use demo::{
-    cloud::{Cloud, quick},
+    cloud::{Cloud, fast_group_options},
     releases::Recipe,
 };
 use fakeaws::{Fault, FaultKind};
@@ -21,7 +21,7 @@ struct SecretCache(PathBuf);
 
 impl SecretCache {
     /// The cache of the agents in this directory.
-    fn of(dir: &Path) -> Self {
+    fn for_dir(dir: &Path) -> Self {
         let user = rustix::process::geteuid();
         let root = match user.is_root() {
             true => "/run/deployinator".to_owned(),
@@ -39,17 +39,17 @@ impl Drop for SecretCache {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn secrets_reload_on_start_and_survive_an_outage() -> Result<()> {
-    let cloud = Cloud::start(&quick()).await?;
+    let cloud = Cloud::start(&fast_group_options()).await?;
     cloud.control.put_object("secretsmanager", "web", br#"{"user":"ann"}"#.to_vec()).await?;
     let mut fixture = TestFleet::in_cloud(1, &cloud, SECRETS).await?;
-    let cache = SecretCache::of(fixture.dir());
+    let cache = SecretCache::for_dir(fixture.dir());
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
 
     // A missing secret is reported before any host changes. The rollout resumes once it exists.
-    let seen = fixture.dir().join("seen");
-    let first = format!("echo \"$USER_NAME $PASSWORD\" > '{}'", seen.display());
-    let source = fixture.release(&Recipe { first, ..Recipe::good("release-1") })?;
+    let output_file = fixture.dir().join("seen");
+    let prelude = format!("echo \"$USER_NAME $PASSWORD\" > '{}'", output_file.display());
+    let source = fixture.release(&Recipe { prelude, ..Recipe::good("release-1") })?;
     let push = fixture.push(&source, policy()).await?;
     poll_until("the missing parameter to be reported", async || {
         let output = run_ok(&fixture, &[0], "status").await.ok()?;
@@ -57,21 +57,21 @@ async fn secrets_reload_on_start_and_survive_an_outage() -> Result<()> {
     })
     .await?;
     cloud.control.put_object("ssm", "/web/password", b"one".to_vec()).await?;
-    let ended = fixture.watch(&push).ended().await?;
+    let ended = fixture.watch(&push).wait_for_end().await?;
     ensure!(ended.exit_code == 0, "{ended:#?}");
-    let received = || fs::read_to_string(&seen).unwrap_or_default();
+    let received = || fs::read_to_string(&output_file).unwrap_or_default();
     assert_eq!(received(), "ann one\n");
 
     let restart = async || run_ok(&fixture, &[0], "restart --service web --wait --timeout 60s").await;
     cloud.control.put_object("ssm", "/web/password", b"two".to_vec()).await?;
-    cloud.control.add_fault(&Fault::of("ssm:GetParameter", FaultKind::Unavailable)).await?;
-    fs::remove_file(&seen)?;
+    cloud.control.add_fault(&Fault::new("ssm:GetParameter", FaultKind::Unavailable)).await?;
+    fs::remove_file(&output_file)?;
     restart().await?;
     assert_eq!(received(), "ann one\n", "the cached value should be used");
     cloud.control.clear_faults().await?;
     restart().await?;
     assert_eq!(received(), "ann two\n");
-    // The many checks that precede a start make no calls.
+    // A restart reads the secret only once: the many checks that precede the start make no SSM calls.
     cloud.control.reset_calls().await?;
     restart().await?;
     let calls = cloud.control.calls().await?;
@@ -86,28 +86,28 @@ async fn secrets_reload_on_start_and_survive_an_outage() -> Result<()> {
 async fn many_secrets_load_within_the_account_quota() -> Result<()> {
     const HOSTS: u64 = 10;
     const COUNT: u64 = 200;
-    let cloud = Cloud::start(&quick()).await?;
+    let cloud = Cloud::start(&fast_group_options()).await?;
     let mut lines = String::new();
     for number in 0..COUNT {
         cloud.control.put_object("ssm", &format!("/web/{number}"), b"x".to_vec()).await?;
         lines += &format!("secrets.SECRET_{number} = \"ssm:/web/{number}\"\n");
     }
     let mut fixture = TestFleet::in_cloud(HOSTS as usize, &cloud, &lines).await?;
-    let cache = SecretCache::of(fixture.dir());
+    let cache = SecretCache::for_dir(fixture.dir());
     let agent = &fixture.fleet.agents[0];
     let mut daemon = AgentCommand::new(fixture.agent_program(), &agent.config);
     daemon.environment.clone_from(&agent.environment);
-    let ended = daemon.check().await?;
-    ensure!(ended.code == 0 && !ended.output.contains("ssm:"), "{ended:?}");
+    let result = daemon.check().await?;
+    ensure!(result.code == 0 && !result.output.contains("ssm:"), "{result:?}");
 
     cloud.control.reset_calls().await?;
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
-    let seen = fixture.dir().join("seen");
-    let first = format!("env | grep -c '^SECRET_.*=x$' >> '{}'", seen.display());
-    let source = fixture.release(&Recipe { first, ..Recipe::good("release-1") })?;
+    fixture.fleet.wait_until_formed().await?;
+    let output_file = fixture.dir().join("seen");
+    let prelude = format!("env | grep -c '^SECRET_.*=x$' >> '{}'", output_file.display());
+    let source = fixture.release(&Recipe { prelude, ..Recipe::good("release-1") })?;
     let push = fixture.push(&source, policy()).await?;
-    // In steps, because reading them all takes a minute.
+    // Wait for a quarter of the reads at a time. All of them take a minute, which is longer than one wait's timeout.
     for quarter in 1..=4 {
         poll_until("the hosts to read more secrets", async || {
             let calls = cloud.control.calls().await.ok()?;
@@ -122,9 +122,9 @@ async fn many_secrets_load_within_the_account_quota() -> Result<()> {
         calls.iter().filter(|count| count.action.starts_with("ssm:")).map(|count| count.throttled).sum();
     println!("{throttled} reads were throttled");
     ensure!(throttled < HOSTS * COUNT / 5, "{calls:#?}");
-    let ended = fixture.watch(&push).ended().await?;
+    let ended = fixture.watch(&push).wait_for_end().await?;
     ensure!(ended.exit_code == 0, "{ended:#?}");
-    assert_eq!(fs::read_to_string(&seen)?, format!("{COUNT}\n").repeat(HOSTS as usize));
+    assert_eq!(fs::read_to_string(&output_file)?, format!("{COUNT}\n").repeat(HOSTS as usize));
     drop(fixture);
     drop(cache);
     Ok(())

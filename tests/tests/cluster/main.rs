@@ -1,4 +1,4 @@
-//! Tests of clusters of real processes. They form one program, so that it is linked once.
+//! Tests of clusters of real processes. All of them are in one test binary, so that only one has to be linked.
 
 mod access;
 mod applications;

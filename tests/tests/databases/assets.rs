@@ -1,4 +1,4 @@
-//! Runs the code of docs/guide/static-assets.md, with which a server finds files that arrive after its start.
+//! Runs the snippets in docs/guide/static-assets.md, which let a server serve files that are added after it starts.
 
 use std::{
     fs,

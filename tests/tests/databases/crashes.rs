@@ -1,4 +1,4 @@
-//! Kills an agent, a keeper or the leader during each step of a rename under load.
+//! Kills an agent, a keeper or the leader during each step of a column rename under load.
 
 use std::fs;
 
@@ -12,14 +12,14 @@ use crate::{
     site::{Site, assert_no_failures},
 };
 
-/// A rename whose steps each wait at a gate before they exit.
-struct Rename {
+/// A column rename whose steps each block before they exit, until the test deletes their gate file.
+struct ColumnRename {
     load: Load,
     site: Site,
     release: String,
 }
 
-impl Rename {
+impl ColumnRename {
     async fn start() -> Result<Self> {
         let site = Site::before_rename().await?;
         let load = site.start_load()?;
@@ -30,10 +30,10 @@ impl Rename {
         Ok(Self { load, site, release })
     }
 
-    /// Waits until a step is at its gate, and returns its host.
-    async fn host_of(&self, step: &str) -> Result<usize> {
+    /// Waits until a step blocks on its gate file, and returns the index of the host that runs it.
+    async fn wait_for_step(&self, step: &str) -> Result<usize> {
         let file = self.site.path(&format!("/gates/{step}.waiting"));
-        let host = async || self.site.fixture.fleet.number(fs::read_to_string(&file).ok()?.trim());
+        let host = async || self.site.fixture.fleet.index_of(fs::read_to_string(&file).ok()?.trim());
         poll_until(&format!("{step} is at its gate"), host).await
     }
 
@@ -50,8 +50,8 @@ impl Rename {
     }
 
     async fn assert_completes_after(mut self, steps: &[&str]) -> Result<()> {
-        self.site.fixture.all_on(&self.release).await?;
-        // A higher generation is deployed only once the contract is recorded as succeeded.
+        self.site.fixture.wait_until_all_serve(&self.release).await?;
+        // Check that the contract step is recorded as succeeded: only then can a higher schema generation be deployed.
         self.site.write_server("third/bin/serve", "body")?;
         self.site.write("third/deployinator.toml", "[schema]\ngeneration = 3\ntolerates = 2\n")?;
         self.site.run("deployinator push ./third --wait --until canary", 0).await?;
@@ -64,10 +64,10 @@ impl Rename {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_step_outlives_its_agent() -> Result<()> {
-    let mut rename = Rename::start().await?;
+    let mut rename = ColumnRename::start().await?;
     for step in ALL_STEPS {
-        let host = rename.host_of(step).await?;
-        // The second agent finds the step running, and the third finds it finished.
+        let host = rename.wait_for_step(step).await?;
+        // Restart the agent twice: first while the step is still running, then after the step has finished.
         rename.site.fixture.fleet.kill(host)?;
         rename.start_agent(host).await?;
         rename.site.fixture.fleet.kill(host)?;
@@ -79,9 +79,9 @@ async fn each_step_outlives_its_agent() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn new_leader_does_not_repeat_steps() -> Result<()> {
-    let mut rename = Rename::start().await?;
+    let mut rename = ColumnRename::start().await?;
     for step in ALL_STEPS {
-        rename.host_of(step).await?;
+        rename.wait_for_step(step).await?;
         let leader = rename.site.fixture.leader().await?;
         rename.site.fixture.fleet.kill(leader)?;
         rename.open_gate(step).await?;
@@ -93,7 +93,7 @@ async fn new_leader_does_not_repeat_steps() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn step_that_loses_its_keeper_waits_for_an_operator() -> Result<()> {
-    let mut rename = Rename::start().await?;
+    let mut rename = ColumnRename::start().await?;
     let resolve = |verdict| format!("migration resolve {} {verdict} --reason checked --yes", rename.release);
     let remedies = [
         ("halted", "resume".to_owned()),
@@ -102,15 +102,15 @@ async fn step_that_loses_its_keeper_waits_for_an_operator() -> Result<()> {
         ("contract_failed", resolve("succeeded")),
     ];
     for (step, (reason, remedy)) in ALL_STEPS.into_iter().zip(remedies) {
-        let host = rename.host_of(step).await?;
+        let host = rename.wait_for_step(step).await?;
         signal(keeper_of(&rename.site.fixture.fleet.agents[host])?, Signal::KILL)?;
         rename.open_gate(step).await?;
-        let what = format!("{step} has the hold {reason}");
+        let description = format!("{step} has the hold {reason}");
         rename
             .site
             .fixture
             .fleet
-            .wait_for(&what, WAIT_TIMEOUT, |status| hold(status, reason).is_some())
+            .wait_for(&description, WAIT_TIMEOUT, |status| hold(status, reason).is_some())
             .await?;
         rename.site.run(&format!("deployinator status; deployinator {remedy}"), 0).await?;
     }

@@ -29,12 +29,12 @@ struct Host {
 }
 
 impl Host {
-    /// The page's host, with a first release.
+    /// Starts the host that the example describes, and deploys a first release.
     async fn start() -> Result<Self> {
         let mut site = Site::new(TestFleet::headless(1, "")?).await?;
         let ip = site.ip();
         let address = SocketAddr::new(site.ip(), CADDY_PORT);
-        // Another user may have no access to the virtual environment.
+        // Drop the example's `user` setting, because that account may be unable to read the Python virtual environment.
         site.use_services(PAGE, &format!("environment.DEMO_BIND = '{ip}'"))?;
         site.record_steps().await?;
         site.start().await?;
@@ -51,7 +51,7 @@ impl Host {
 
         let host = Self { _caddy: caddy, address, site };
         host.build("text", CREATE_TABLE)?;
-        host.site.follow(PAGE, "Deploy", 0).await?;
+        host.site.run_section(PAGE, "Deploy", 0).await?;
         host.assert_ran_while_stopped(&BACKUP_AND_MIGRATION).await?;
         Ok(host)
     }
@@ -79,7 +79,7 @@ impl Host {
 
     async fn logs(&mut self, release: &str) -> Result<String> {
         self.site.variables = vec![("release", release.to_owned())];
-        self.site.follow(PAGE, "Read the logs", 0).await
+        self.site.run_section(PAGE, "Read the logs", 0).await
     }
 }
 
@@ -89,19 +89,19 @@ async fn joint_migration_runs_once_after_a_backup() -> Result<()> {
     let site = &host.site;
     let load = load(host.address);
     host.build("body", RENAME)?;
-    site.follow(PAGE, "Deploy", 0).await?;
+    site.run_section(PAGE, "Deploy", 0).await?;
     host.assert_ran_while_stopped(&BACKUP_AND_MIGRATION).await?;
     let second = site.release().await?;
     host.assert_both_serve(&second).await?;
 
     fs::remove_dir_all(site.path(BACKUPS))?;
     host.build("content", "ALTER TABLE notes RENAME body TO content")?;
-    assert!(site.follow(PAGE, "Deploy", 3).await?.contains("before_migrate failed"));
+    assert!(site.run_section(PAGE, "Deploy", 3).await?.contains("before_migrate failed"));
     host.assert_both_serve(&second).await?;
     host.assert_ran_while_stopped(&["backup-migrate"]).await?;
 
     fs::create_dir(site.path(BACKUPS))?;
-    site.follow(PAGE, "If the backup fails", 0).await?;
+    site.run_section(PAGE, "If the backup fails", 0).await?;
     host.assert_ran_while_stopped(&BACKUP_AND_MIGRATION).await?;
     host.assert_both_serve(&site.release().await?).await?;
     assert_no_failures(load).await.map(drop)
@@ -113,10 +113,10 @@ async fn failed_and_restored_releases_have_separate_logs() -> Result<()> {
     let first = host.site.release().await?;
     host.build("text", "ALTER TABLE notes ADD IF NOT EXISTS title text")?;
     host.site.write("dist/bin/serve", BROKEN)?;
-    host.site.follow(PAGE, "Deploy", 3).await?;
+    host.site.run_section(PAGE, "Deploy", 3).await?;
     let failed = host.site.fixture.history_at(0).await?.remove(0).target.context("missing release")?.id;
     host.site.run("deployinator status --check", 1).await?;
-    host.site.follow(PAGE, "If the release fails", 0).await?;
+    host.site.run_section(PAGE, "If the release fails", 0).await?;
     host.assert_both_serve(&first).await?;
     host.assert_ran_while_stopped(&BACKUP_AND_MIGRATION).await?;
 
@@ -126,7 +126,7 @@ async fn failed_and_restored_releases_have_separate_logs() -> Result<()> {
     assert!(logs.matches("serving").count() == 2 && !logs.contains("cannot start"), "{logs}");
 
     host.site.write("dist/deployinator.toml", "[schema]\ngeneration = 1\ntolerates = 0\n")?;
-    host.site.follow(PAGE, "Deploy", 1).await?;
+    host.site.run_section(PAGE, "Deploy", 1).await?;
     host.assert_both_serve(&first).await
 }
 
@@ -138,18 +138,18 @@ async fn failure_after_a_breaking_migration_needs_a_restore() -> Result<()> {
     host.build("body", RENAME)?;
     site.write("dist/bin/serve", BROKEN)?;
     site.write("dist/deployinator.toml", "[schema]\ngeneration = 1\ntolerates = 1\n")?;
-    site.follow(PAGE, "Deploy", 3).await?;
-    let backup = site.backup_in(&site.follow(PAGE, "If the release fails", 5).await?)?;
+    site.run_section(PAGE, "Deploy", 3).await?;
+    let backup = site.backup_in(&site.run_section(PAGE, "If the release fails", 5).await?)?;
 
     site.run(&format!("pg_restore --clean --create --dbname=postgres {backup}"), 0).await?;
     site.run("deployinator schema set 0 --service web --reason restored --yes", 0).await?;
-    site.follow(PAGE, "If the release fails", 0).await?;
+    site.run_section(PAGE, "If the release fails", 0).await?;
     host.assert_both_serve(&first).await?;
     host.assert_ran_while_stopped(&BACKUP_AND_MIGRATION).await
 }
 
 /// Runs the suggested commands that start with one of these verbs, and returns their output.
-async fn follow(site: &Site, advice: &str, verbs: &[&str]) -> Result<String> {
+async fn follow_advice(site: &Site, advice: &str, verbs: &[&str]) -> Result<String> {
     let mut output = String::new();
     for command in advice.split('`').skip(1).step_by(2) {
         if verbs.iter().any(|verb| command.starts_with(&format!("deployinator {verb} "))) {
@@ -165,9 +165,9 @@ async fn advice_restores_the_database_after_failed_fixes() -> Result<()> {
     let site = &host.site;
     let first = host.site.release().await?;
     site.run("psql -c \"INSERT INTO notes (text) VALUES ('precious')\"", 0).await?;
-    for half in [RENAME, "DELETE FROM notes", "DROP TABLE notes"] {
-        host.build("body", &format!("{half}; COMMIT; SELECT 1/0"))?;
-        site.follow(PAGE, "Deploy", 3).await?;
+    for partial_migration in [RENAME, "DELETE FROM notes", "DROP TABLE notes"] {
+        host.build("body", &format!("{partial_migration}; COMMIT; SELECT 1/0"))?;
+        site.run_section(PAGE, "Deploy", 3).await?;
     }
     host.assert_ran_while_stopped(&BACKUP_AND_MIGRATION.repeat(3)).await?;
     let backups = site.run("deployinator schema show web | grep '^  backup'", 0).await?;
@@ -177,11 +177,11 @@ async fn advice_restores_the_database_after_failed_fixes() -> Result<()> {
     );
 
     let advice = site.run("deployinator status web | grep 'restore the database'", 0).await?;
-    follow(site, &advice, &["stop"]).await?;
+    follow_advice(site, &advice, &["stop"]).await?;
     site.run(&format!("pg_restore --clean --create --dbname=postgres {}", site.backup_in(&advice)?), 0)
         .await?;
-    let advice = follow(site, &advice, &["schema set"]).await?;
-    follow(site, &advice, &["start", "rollback"]).await?;
+    let advice = follow_advice(site, &advice, &["schema set"]).await?;
+    follow_advice(site, &advice, &["start", "rollback"]).await?;
     host.assert_both_serve(&first).await?;
     assert!(site.run("psql -c 'SELECT text FROM notes'", 0).await?.contains("precious"));
     assert!(site.new_steps().await?.is_empty());
@@ -192,7 +192,7 @@ async fn advice_restores_the_database_after_failed_fixes() -> Result<()> {
 async fn one_command_retries_a_migration_for_both_services() -> Result<()> {
     let host = Host::start().await?;
     host.build("body", &format!("SELECT FROM permit; {RENAME}"))?;
-    let advice = host.site.follow(PAGE, "Deploy", 3).await?;
+    let advice = host.site.run_section(PAGE, "Deploy", 3).await?;
     host.site.run("psql -c 'CREATE TABLE permit ()'", 0).await?;
     let retry = advice
         .split('`')

@@ -1,4 +1,5 @@
-//! Releases of the sample service, notes.py. Their backups, migrations and contracts record each start in a table.
+//! Releases of the sample service, notes.py. Each run of a step (a backup, a migration or a contract) is recorded in
+//! the database table `steps`.
 
 use std::fs;
 
@@ -16,7 +17,8 @@ pub(crate) const CREATE_TABLE: &str = "CREATE TABLE notes (id serial, text text)
 pub(crate) const ALL_STEPS: [&str; 4] = ["backup-migrate", "migrate", "backup-contract", "contract"];
 
 impl Site {
-    /// Three hosts behind a balancer that serve generation 1. The project has generation 2 in `renamed`.
+    /// Starts three hosts behind a balancer, serving schema generation 1. Also writes a release with generation 2 to
+    /// the project's folder `renamed`.
     pub(crate) async fn before_rename() -> Result<Self> {
         let service = format!("environment_files = ['/etc/app.env']\nbefore_migrate = ['{BACKUP_SCRIPT}']\n");
         let mut site = Self::new(TestFleet::with_service_config(3, &service).await?).await?;
@@ -47,7 +49,7 @@ impl Site {
         self.write_step(BACKUP_SCRIPT, "backup-$DEPLOYINATOR_BEFORE", GUIDE.file(BACKUP_SCRIPT)?)
     }
 
-    /// Writes a program that runs `script` under step.sh.
+    /// Writes a program that runs `script` under step.sh, which records the run as `name` and can block before exiting.
     pub(crate) fn write_step(&self, path: &str, name: &str, script: &str) -> Result<()> {
         let gates = self.path("/gates");
         let step = self.path("/step");

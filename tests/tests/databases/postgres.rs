@@ -12,9 +12,9 @@ use rustix::process::{Pid, Signal, geteuid};
 use tests::{poll_until, signal};
 
 /// Debian keeps the server's programs off the path, in one folder per version.
-const VERSIONS: &str = "/usr/lib/postgresql";
+const VERSIONS_DIR: &str = "/usr/lib/postgresql";
 /// The user and group `nobody`. PostgreSQL refuses to run as root.
-const UNPRIVILEGED: u32 = 65534;
+const NOBODY_ID: u32 = 65534;
 
 pub(crate) struct Postgres {
     dir: PathBuf,
@@ -26,14 +26,14 @@ impl Postgres {
     pub(crate) async fn start(dir: PathBuf) -> Result<Self> {
         fs::create_dir(&dir)?;
         if geteuid().is_root() {
-            chown(&dir, Some(UNPRIVILEGED), Some(UNPRIVILEGED))?;
+            chown(&dir, Some(NOBODY_ID), Some(NOBODY_ID))?;
         }
         let mut initdb = command("initdb", &dir)?;
         initdb.args(["--auth=trust", "--username=app", "--encoding=UTF8", "--no-sync"]);
         output_of(initdb).await?;
         let mut server = command("postgres", &dir)?;
         server.args(["--listen_addresses=", "--fsync=off", "--shared_buffers=16MB", "-k"]).arg(&dir);
-        // A killed server would leave its files in /dev/shm.
+        // Use `mmap`, because with the default type a killed server leaves its shared memory files in /dev/shm.
         server.args(["--dynamic_shared_memory_type=mmap", "--log_min_messages=panic"]);
         let postgres = Self { server: server.spawn().context("start PostgreSQL")?, dir };
         poll_until("PostgreSQL answers", async || postgres.query("postgres", "SELECT").await.ok()).await?;
@@ -78,15 +78,15 @@ impl Drop for Postgres {
     }
 }
 
-/// A program of the newest installed server.
+/// Builds a command that runs `program` from the newest installed PostgreSQL version.
 fn command(program: &str, dir: &Path) -> Result<Command> {
-    let folders = fs::read_dir(VERSIONS).into_iter().flatten().flatten().map(|it| it.path().join("bin"));
+    let folders = fs::read_dir(VERSIONS_DIR).into_iter().flatten().flatten().map(|it| it.path().join("bin"));
     let folder = folders.filter(|folder| folder.join("initdb").exists()).max();
     let folder = folder.context("find PostgreSQL: `cargo verify --only databases` installs it")?;
     let mut command = Command::new(folder.join(program));
     command.env_clear().env("PGDATA", dir.join("data")).current_dir(dir).stdin(Stdio::null());
     if geteuid().is_root() {
-        command.uid(UNPRIVILEGED).gid(UNPRIVILEGED);
+        command.uid(NOBODY_ID).gid(NOBODY_ID);
     }
     Ok(command)
 }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use tests::{AgentCommand, TestFleet, answer_at, poll_until};
+use tests::{AgentCommand, TestFleet, poll_until, query_release_at};
 use tokio::process::{Child, Command};
 
 use crate::{
@@ -42,8 +42,9 @@ async fn start_haproxy(site: &Site) -> Result<Child> {
 /// Waits until the proxy shows a note that `program` of the current release has written.
 async fn wait_for_note(site: &Site, program: &str) -> Result<()> {
     let expected = format!("{program} of {}", site.release().await?);
-    let shown = async || answer_at(site.ip(), PROXY_PORT).await.ok().filter(|note| note.contains(&expected));
-    poll_until(&format!("a note from {expected}"), shown).await.map(drop)
+    let find_note =
+        async || query_release_at(site.ip(), PROXY_PORT).await.ok().filter(|note| note.contains(&expected));
+    poll_until(&format!("a note from {expected}"), find_note).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -55,7 +56,7 @@ async fn rails_example_fails_no_request() -> Result<()> {
     let login = site.postgres.require_password("correct horse").await?;
     site.write("/prod.env", &format!("{login}SECRET_KEY=only-for-tests\n"))?;
     for heading in ["The project", "Define the services", "Set the secrets"] {
-        site.follow(PAGE, heading, 0).await?;
+        site.run_section(PAGE, heading, 0).await?;
     }
     // These hosts share a machine, so each listens only on its own address.
     let address =
@@ -72,23 +73,23 @@ async fn rails_example_fails_no_request() -> Result<()> {
     site.write("config/puma.rb", &bind)?;
     site.run(r#"sed -i '/root /a post "/upload", to: "notes#latest"' config/routes.rb"#, 0).await?;
     site.run("sed -i '/^class /a skip_forgery_protection' app/controllers/notes_controller.rb", 0).await?;
-    site.follow(PAGE, "Deploy", 0).await?;
+    site.run_section(PAGE, "Deploy", 0).await?;
     wait_for_note(&site, "worker").await?;
     let log = site.fixture.fleet.agents[0].state.join("current/web/log/production.log");
     assert!(fs::read_to_string(log)?.contains("/healthz"));
-    let output = site.follow(PAGE, "Try the nightly job", 0).await?;
+    let output = site.run_section(PAGE, "Try the nightly job", 0).await?;
     assert!(output.contains(" old notes"), "{output}");
 
     let load = load(SocketAddr::new(site.ip(), PROXY_PORT));
-    let output = site.follow(PAGE, "Rename the worker and move the probe", 0).await?;
+    let output = site.run_section(PAGE, "Rename the worker and move the probe", 0).await?;
     assert!(output.contains(r#"command = ["bin/jobs"] (was ["bin/worker"])"#), "{output}");
     wait_for_note(&site, "jobs").await?;
-    site.follow(PAGE, "Roll back", 0).await?;
+    site.run_section(PAGE, "Roll back", 0).await?;
     wait_for_note(&site, "worker").await?;
     site.run("printf 'soak = \"300ms\"\\ndeadlines.healthy = \"20s\"' | deployinator policy set - web", 0)
         .await?;
     let pids = site.fixture.pids().await?;
-    site.follow(PAGE, "Try a wrong password", 1).await?;
+    site.run_section(PAGE, "Try a wrong password", 1).await?;
     assert_eq!(site.fixture.pids().await?.iter().filter(|(host, pid)| pids[*host] != **pid).count(), 1);
     assert_no_failures(load).await?;
     Ok(haproxy.kill().await?)

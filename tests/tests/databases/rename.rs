@@ -19,12 +19,12 @@ async fn column_is_renamed_under_load_and_restored() -> Result<()> {
     site.run(PUSH, 0).await?;
     assert_eq!(site.postgres.columns("notes").await?, ["body", "id", "text"]);
     site.run(ROLLBACK, 0).await?;
-    site.fixture.all_on(&first).await?;
+    site.fixture.wait_until_all_serve(&first).await?;
     // The rollback has cancelled the contract.
-    site.follow(GUIDE, "Contract", 5).await?;
+    site.run_section(GUIDE, "Contract", 5).await?;
 
     site.run(PUSH, 0).await?;
-    site.follow(GUIDE, "Contract", 0).await?;
+    site.run_section(GUIDE, "Contract", 0).await?;
     assert_eq!(site.postgres.columns("notes").await?, ["body", "id"]);
     assert_eq!(site.new_steps().await?, ALL_STEPS);
     let refusal = site.run(ROLLBACK, 5).await?;
@@ -37,15 +37,19 @@ async fn column_is_renamed_under_load_and_restored() -> Result<()> {
 
     let id = refusal.split_whitespace().skip_while(|word| *word != "--backup").nth(1).unwrap_or_default();
     site.variables.extend([("backup", backup), ("id", id.to_owned())]);
-    site.follow(GUIDE, "Restore a backup", 0).await?;
-    site.fixture.all_on(&first).await?;
+    site.run_section(GUIDE, "Restore a backup", 0).await?;
+    site.fixture.wait_until_all_serve(&first).await?;
     assert_eq!(site.new_steps().await?, [""; 0], "the restored database must not be migrated");
     assert_ne!(site.postgres.query("app", "SELECT count(text) FROM notes").await?, ["0"]);
 
     let load = site.start_load()?;
     site.run(PUSH, 0).await?;
-    site.follow(GUIDE, "Contract", 0).await?;
-    assert_eq!(site.new_steps().await?, ALL_STEPS[2..], "the backup contains the migration");
+    site.run_section(GUIDE, "Contract", 0).await?;
+    assert_eq!(
+        site.new_steps().await?,
+        ALL_STEPS[2..],
+        "the backup is already migrated, so only the contract should run"
+    );
     assert_eq!(site.postgres.columns("notes").await?, ["body", "id"]);
     assert_no_failures(load).await.map(drop)
 }

@@ -1,4 +1,4 @@
-//! A fleet with a database, and a project folder in which the commands of a page run.
+//! A fleet with a database, and a project folder in which the commands of a documentation page run.
 
 use std::{
     env,
@@ -56,8 +56,8 @@ impl Site {
         path.strip_prefix('/').map_or_else(|| dir.join("project").join(path), |path| dir.join(path))
     }
 
-    /// Replaces the paths of the pages with those of this test.
-    fn localise(&self, text: &str) -> String {
+    /// Rewrites the absolute paths that the documentation uses to paths in this test's directory.
+    fn rewrite_paths(&self, text: &str) -> String {
         let paths = ["/etc/app.env", BACKUP_SCRIPT, BACKUPS];
         paths
             .iter()
@@ -67,12 +67,13 @@ impl Site {
     pub(crate) fn write(&self, path: &str, text: &str) -> Result<()> {
         let file = self.path(path);
         fs::create_dir_all(file.parent().context("missing folder")?)?;
-        fs::write(&file, self.localise(text))?;
+        fs::write(&file, self.rewrite_paths(text))?;
         let mode = if text.starts_with("#!") { 0o755 } else { 0o644 };
         Ok(fs::set_permissions(file, Permissions::from_mode(mode))?)
     }
 
-    /// Replaces the fixture's service with those of a page. `user` replaces each of its `user` lines.
+    /// Replaces the fixture's service configuration with the `services.toml` in `page`. Each `user = "app"` line there
+    /// is replaced with the text `user`.
     pub(crate) fn use_services(&self, page: Page, user: &str) -> Result<()> {
         let services = page.file("/etc/deployinator/services.toml")?;
         let services = services.replace("user = \"app\"", &format!("{user}\nsources = ['upload']"));
@@ -86,13 +87,13 @@ impl Site {
         Ok(())
     }
 
-    /// Starts the agents, whose configuration may contain the paths of the pages.
+    /// Rewrites the documentation's paths in the agents' configuration, starts the agents, and sets a short soak.
     pub(crate) async fn start(&mut self) -> Result<()> {
         for agent in &self.fixture.fleet.agents {
-            fs::write(&agent.config, self.localise(&fs::read_to_string(&agent.config)?))?;
+            fs::write(&agent.config, self.rewrite_paths(&fs::read_to_string(&agent.config)?))?;
         }
         self.fixture.fleet.start_all()?;
-        self.fixture.fleet.formed().await?;
+        self.fixture.fleet.wait_until_formed().await?;
         tests::wait_for_output(
             &self.fixture,
             "cluster show",
@@ -107,7 +108,7 @@ impl Site {
     }
 
     /// Writes the files of a section, then runs its commands, which must exit with `code`.
-    pub(crate) async fn follow(&self, page: Page, heading: &str, code: i32) -> Result<String> {
+    pub(crate) async fn run_section(&self, page: Page, heading: &str, code: i32) -> Result<String> {
         let mut script = String::new();
         for block in page.section(heading)? {
             match block.file {
@@ -153,7 +154,7 @@ impl Site {
     }
 }
 
-/// The virtual environment with the packages of requirements.txt, and their files in `wheels`.
+/// The Python virtual environment with the packages of requirements.txt. Its folder `wheels` has their wheel files.
 pub(crate) fn venv() -> Result<PathBuf> {
     let program = env::current_exe()?;
     let found = program.ancestors().map(|dir| dir.join("databases/venv")).find(|venv| venv.is_dir());
@@ -166,9 +167,9 @@ pub(crate) fn load(target: SocketAddr) -> Load {
         short_workers: 3,
         long_workers: 0,
         upload_workers: 0,
-        think: Duration::from_millis(100),
+        think_time: Duration::from_millis(100),
         timeout: WAIT_TIMEOUT,
-        keep: Some(Duration::ZERO),
+        max_connection_age: Some(Duration::ZERO),
         ..LoadOptions::new(target)
     })
 }

@@ -1,4 +1,4 @@
-//! The key `assets`, with BusyBox's web server in folders and images.
+//! The manifest key `assets`, tested with BusyBox's web server in both directory releases and images.
 
 use std::{cell::Cell, collections::BTreeSet, fs, net::SocketAddr, os::unix::fs::symlink, time::Duration};
 
@@ -10,7 +10,7 @@ use serde_json::json;
 use tests::{AgentCommand, TestFleet, expect_exit, http, poll_until, run_ok, wait_for_output};
 use tokio::time::sleep;
 
-use crate::fixture::{image, inside, save, start};
+use crate::fixture::{image, run_in_image, save, start};
 
 const WEB: &str = "version = 1\n[service.web]\nport = 8100\nprobe = { kind = 'tcp' }\nsoak = '1s'\n\
     command = ['sh', '-c', 'busybox httpd -f -p $DEMO_BIND:$PORT -h public & trap exit TERM; wait']\n";
@@ -23,8 +23,8 @@ enum Kind {
     Container,
 }
 
-/// Builds a release whose page is the path of its script, and returns the command that pushes it.
-fn push(fixture: &TestFleet, kind: Kind, name: &str, keys: &str) -> Result<String> {
+/// Builds a release whose `index.html` contains only the URL path of its script. Returns the command that pushes it.
+fn push_command(fixture: &TestFleet, kind: Kind, name: &str, keys: &str) -> Result<String> {
     let container = if kind == Kind::Container { "container = {}" } else { "" };
     let files = [
         ("deployinator.toml".to_owned(), format!("{WEB}{keys}\n{container}")),
@@ -61,7 +61,7 @@ async fn browse_during(fixture: &TestFleet, command: &str) -> Result<()> {
         while !is_done.get() {
             let mut pages = BTreeSet::new();
             for host in 0..2 {
-                // No balancer hides a host that restarts.
+                // Without a balancer, requests to a restarting host fail, so errors are ignored.
                 pages.extend(
                     get(fixture, host, "/").await.ok().map(|(_, page)| page).filter(|page| !page.is_empty()),
                 );
@@ -83,14 +83,16 @@ async fn browse_during(fixture: &TestFleet, command: &str) -> Result<()> {
 
 async fn update_and_roll_back(kind: Kind) -> Result<()> {
     let fixture = start(TestFleet::headless(2, "")?, "").await?;
-    run_ok(&fixture, &[0], &push(&fixture, kind, "one", ASSETS)?).await?;
-    browse_during(&fixture, &push(&fixture, kind, "two", ASSETS)?).await?;
+    run_ok(&fixture, &[0], &push_command(&fixture, kind, "one", ASSETS)?).await?;
+    browse_during(&fixture, &push_command(&fixture, kind, "two", ASSETS)?).await?;
     assert_eq!(get(&fixture, 0, "/assets/own.txt").await?.1, "two");
     browse_during(&fixture, "rollback --wait").await?;
     assert_eq!(get(&fixture, 0, "/assets/own.txt").await?.1, "one");
     assert_eq!(get(&fixture, 0, "/assets/js/two.js").await?.1, "two");
     if kind != Kind::Folder {
-        assert!(inside(&fixture, "touch public/assets/js/new 2>&1 || true").await?.contains("Read-only"));
+        assert!(
+            run_in_image(&fixture, "touch public/assets/js/new 2>&1 || true").await?.contains("Read-only")
+        );
     }
     Ok(())
 }
@@ -114,7 +116,7 @@ async fn container_assets_stay_available_during_rollouts() -> Result<()> {
 async fn new_host_offers_the_previous_assets() -> Result<()> {
     let mut fixture = start(TestFleet::headless(1, "")?, "").await?;
     for name in ["one", "two"] {
-        run_ok(&fixture, &[0], &push(&fixture, Kind::Container, name, ASSETS)?).await?;
+        run_ok(&fixture, &[0], &push_command(&fixture, Kind::Container, name, ASSETS)?).await?;
     }
     let new = fixture.fleet.add()?;
     let daemon = AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[new].config);
@@ -127,10 +129,10 @@ async fn new_host_offers_the_previous_assets() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn assets_from_before_the_key_stay_until_remove() -> Result<()> {
+async fn undeclared_older_assets_stay_until_service_removal() -> Result<()> {
     let fixture = start(TestFleet::headless(1, "")?, "").await?;
-    run_ok(&fixture, &[0], &push(&fixture, Kind::Folder, "one", "")?).await?;
-    run_ok(&fixture, &[0], &push(&fixture, Kind::Image, "two", ASSETS)?).await?;
+    run_ok(&fixture, &[0], &push_command(&fixture, Kind::Folder, "one", "")?).await?;
+    run_ok(&fixture, &[0], &push_command(&fixture, Kind::Image, "two", ASSETS)?).await?;
     assert_eq!(get(&fixture, 0, "/assets/js/one.js").await?.1, "one");
     let saved = fixture.fleet.agents[0].state.join("mirrors/web/.deployinator-assets");
     assert!(saved.exists());
@@ -145,7 +147,7 @@ async fn assets_from_before_the_key_stay_until_remove() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn unusable_folder_is_refused() -> Result<()> {
     let fixture = start(TestFleet::headless(1, "")?, "").await?;
-    push(&fixture, Kind::Folder, "bad", "")?;
+    push_command(&fixture, Kind::Folder, "bad", "")?;
     symlink("public", fixture.dir().join("bad/link"))?;
     for (kind, keys, refusal) in [
         (Kind::Folder, "assets = 'dist'", "has no folder dist"),
@@ -155,7 +157,7 @@ async fn unusable_folder_is_refused() -> Result<()> {
         (Kind::Image, "assets = '/tmp'", "is a system folder"),
         (Kind::Image, "assets = 'public/assets'\npersistent = ['/app/public']", "overlaps /app/public"),
     ] {
-        expect_exit(&fixture, &[], 0, &push(&fixture, kind, "bad", keys)?, (5, refusal)).await?;
+        expect_exit(&fixture, &[], 0, &push_command(&fixture, kind, "bad", keys)?, (5, refusal)).await?;
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! The `container` key, and the warnings of `push` with and without it.
+//! The manifest key `container`, and the warnings that `push` prints with and without it.
 
 use std::fs;
 
@@ -7,7 +7,7 @@ use ociimage::fake::Layer;
 use serde_json::json;
 use tests::{TestFleet, expect_exit, poll_until, run_ok};
 
-use crate::fixture::{HEADLESS, deploy, image, inside, save, start};
+use crate::fixture::{HEADLESS, deploy, image, run_in_image, save, start};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn entry_point_wraps_commands_only_with_key() -> Result<()> {
@@ -22,14 +22,14 @@ async fn entry_point_wraps_commands_only_with_key() -> Result<()> {
         assert_eq!(output.contains("without the image's entry point"), key.is_empty(), "{output}");
         let expected = format!("migrate={database}\nserve={database}\nrun={database}\n");
         let script = "cat /data/migrate /data/serve; echo run=$DB";
-        let has_run = async || inside(&fixture, script).await.ok().filter(|found| *found == expected);
+        let has_run = async || run_in_image(&fixture, script).await.ok().filter(|found| *found == expected);
         poll_until("each command has written its database", has_run).await?;
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn push_warns_only_where_it_matters() -> Result<()> {
+async fn push_warnings_depend_on_manifest_keys() -> Result<()> {
     let fixture = start(TestFleet::headless(1, "")?, "").await?;
     let config = json!({ "Entrypoint": ["env"], "Volumes": { "/data": {}, "/var/tmp": {} } });
     let warnings = ["unlike with Docker", "will be lost", "has no effect", "names it again"];
@@ -84,11 +84,11 @@ async fn agent_removes_abandoned_roots() -> Result<()> {
     let root = fixture.fleet.agents[0].state.join("images/gone/roots/left");
     fs::create_dir_all(root.join("upper"))?;
     let fixture = start(fixture, "").await?;
-    poll_until("the start removes the root", async || (!root.exists()).then_some(())).await?;
+    poll_until("agent startup removes the root", async || (!root.exists()).then_some(())).await?;
 
     fs::create_dir_all(root.join("upper"))?;
     deploy(&fixture, "one", HEADLESS, &json!({ "Cmd": ["sleep", "1000"] })).await?;
-    poll_until("the collection removes the root", async || (!root.exists()).then_some(())).await
+    poll_until("garbage collection removes the root", async || (!root.exists()).then_some(())).await
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -9,7 +9,8 @@ use serde_json::json;
 use tests::{AgentCommand, TestFleet, expect_exit, poll_until, run_ok, wait_for_output};
 
 use crate::fixture::{
-    HEADLESS, WEB, configure, deploy, image, inside, open_folder, pids, save, script, sh, start,
+    HEADLESS, WEB, configure, deploy, image, pids, run_in_image, save, sh, start, world_writable_dir,
+    write_script,
 };
 
 fn as_user(user: &str) -> serde_json::Value {
@@ -19,7 +20,7 @@ fn as_user(user: &str) -> serde_json::Value {
 #[tokio::test(flavor = "multi_thread")]
 async fn container_root_is_unprivileged_on_the_host() -> Result<()> {
     let fixture = TestFleet::headless(1, "[service.worker]")?;
-    let shared = open_folder(&fixture, "shared")?;
+    let shared = world_writable_dir(&fixture, "shared")?;
     sh(&format!("cd {}; echo public > public; echo private > private; chmod 600 private", shared.display()))?;
     let mut fixture = start(fixture, &format!("mounts = ['{}:/shared']", shared.display())).await?;
     run_ok(&fixture, &[0], &format!("policy set {} worker", fixture.dir().join("policy.toml").display()))
@@ -34,12 +35,14 @@ async fn container_root_is_unprivileged_on_the_host() -> Result<()> {
     assert!(web.abs_diff(worker) >= 65_536 && sh(&format!("getent passwd {web}")).is_err());
 
     assert_eq!(
-        inside(&fixture, "id -u; cat /shared/public; chown 7 /tmp; su app -c 'id -u'").await?,
+        run_in_image(&fixture, "id -u; cat /shared/public; chown 7 /tmp; su app -c 'id -u'").await?,
         "0\npublic\n1000\n"
     );
-    // Process 1 has the container's ids too, and ignores signals. No process of the host's root is visible.
+    // Process 1 also runs in the container's uid range, and ignores signals. The container sees no process that runs
+    // as root on the host.
     let signalled =
-        inside(&fixture, "kill -9 1; kill 1; awk '/^Uid/ { print $2 }' /proc/1/status; echo $PPID").await?;
+        run_in_image(&fixture, "kill -9 1; kill 1; awk '/^Uid/ { print $2 }' /proc/1/status; echo $PPID")
+            .await?;
     assert_eq!(signalled, "0\n0\n");
     for denied in [
         "touch /app/file",
@@ -53,7 +56,7 @@ async fn container_root_is_unprivileged_on_the_host() -> Result<()> {
         "mknod /tmp/disk b 8 0",
     ] {
         assert_eq!(
-            inside(&fixture, &format!("{denied} > /dev/null 2>&1 || echo denied")).await?,
+            run_in_image(&fixture, &format!("{denied} > /dev/null 2>&1 || echo denied")).await?,
             "denied\n",
             "{denied}"
         );
@@ -68,19 +71,19 @@ async fn writable_folders_reset_and_persistent_ones_stay() -> Result<()> {
         format!("{HEADLESS}writable = ['cache', 'cache/pids', '/var/log/app']\npersistent = ['/data']");
     let write = "cat cache/* /data/* /tmp/* 2> /dev/null; for dir in cache cache/pids /var/log/app /data /tmp; do echo $dir > $dir/file; done";
     deploy(&fixture, "one", &manifest, &as_user("app")).await?;
-    assert_eq!(inside(&fixture, write).await?, "seed\n");
-    assert_eq!(inside(&fixture, write).await?, "cache\nseed\n/data\n/tmp\n");
+    assert_eq!(run_in_image(&fixture, write).await?, "seed\n");
+    assert_eq!(run_in_image(&fixture, write).await?, "cache\nseed\n/data\n/tmp\n");
     deploy(&fixture, "two", &manifest, &as_user("root")).await?;
-    assert_eq!(inside(&fixture, write).await?, "seed\n/data\n");
+    assert_eq!(run_in_image(&fixture, write).await?, "seed\n/data\n");
 
-    // The same folder under its other name, for another user.
+    // The third release names the same folder by a relative path, and runs as a different user.
     let renamed = manifest.replace("'/data'", "'data'");
     let mut three =
         image("three", "", &json!({ "Cmd": ["sleep", "1000"], "User": "1001", "WorkingDir": "/" }));
     three.layers.push(Layer::default().file("deployinator.toml", 0o644, renamed).finish());
     run_ok(&fixture, &[0], &format!("push {} --wait", save(&fixture, &three)?)).await?;
     assert_eq!(
-        inside(&fixture, "stat -c %u /data/file; echo more >> /data/file; cat /data/file").await?,
+        run_in_image(&fixture, "stat -c %u /data/file; echo more >> /data/file; cat /data/file").await?,
         "1001\n/data\nmore\n"
     );
     Ok(())
@@ -91,15 +94,16 @@ async fn persistent_folder_survives_release_kind_changes() -> Result<()> {
     let fixture = TestFleet::new(1).await?;
     sh(&format!("chmod 755 {}", fixture.dir().display()))?;
     let fixture = start(fixture, "user = 'nobody'\nbeside = 8210").await?;
-    let folder = open_folder(&fixture, "release")?;
+    let folder = world_writable_dir(&fixture, "release")?;
     let manifest = format!("{WEB}persistent = ['data']\n");
     fs::write(folder.join("deployinator.toml"), format!("{manifest}command = ['./demo-service']"))?;
     fs::copy(Programs::find()?.service, folder.join("demo-service"))?;
     run_ok(&fixture, &[0], &format!("push {} --wait", folder.display())).await?;
-    // It has the same owner as the data, so it would change owner too if the agent followed the link.
-    let outside = open_folder(&fixture, "outside")?.join("file").display().to_string();
+    // This file has the same owner as the persistent data. If the agent followed the link to it while changing the
+    // data's owner, the file's owner would change too.
+    let outside = world_writable_dir(&fixture, "outside")?.join("file").display().to_string();
     let write = "mkdir -m 700 data/sub; echo one > data/sub/file";
-    inside(&fixture, &format!("{write}; touch {outside}; ln -s {outside} data/link")).await?;
+    run_in_image(&fixture, &format!("{write}; touch {outside}; ln -s {outside} data/link")).await?;
     let owner = fs::metadata(&outside)?.uid();
 
     let push = format!("push {}", save(&fixture, &image("two", &manifest, &json!({})))?);
@@ -107,7 +111,7 @@ async fn persistent_folder_survives_release_kind_changes() -> Result<()> {
     wait_for_output(&fixture, "status", "cannot get the persistent folder").await?;
     fixture.set_policy("beside = false").await?;
     run_ok(&fixture, &[0], "watch").await?;
-    inside(&fixture, "echo two >> data/sub/file").await?;
+    run_in_image(&fixture, "echo two >> data/sub/file").await?;
     assert_eq!(fs::metadata(&outside)?.uid(), owner);
 
     let bad = image("bad", &manifest, &json!({ "User": "7", "Cmd": ["touch", "data/bad", "/app/log"] }));
@@ -115,7 +119,7 @@ async fn persistent_folder_survives_release_kind_changes() -> Result<()> {
         .await?;
     run_ok(&fixture, &[0], "rollback --wait").await?;
     assert_eq!(
-        inside(&fixture, "echo three >> data/sub/file; cat data/sub/file").await?,
+        run_in_image(&fixture, "echo three >> data/sub/file; cat data/sub/file").await?,
         "one\ntwo\nthree\n"
     );
     assert_eq!(fs::metadata(&outside)?.uid(), owner);
@@ -130,23 +134,23 @@ async fn persistent_data_survives_a_switch_to_writable() -> Result<()> {
         run_ok(&fixture, &[0], &format!("push {} --wait", save(&fixture, &image)?)).await
     };
     push("one", "persistent").await?;
-    inside(&fixture, "echo old > storage/photo").await?;
+    run_in_image(&fixture, "echo old > storage/photo").await?;
     assert!(push("two", "writable").await?.contains("data/web/+app+storage"));
-    inside(&fixture, "echo new > storage/photo").await?;
+    run_in_image(&fixture, "echo new > storage/photo").await?;
     sh(&format!("grep -qr new {}/data/web/.deployinator-writable", fixture.fleet.agents[0].state.display()))?;
 
-    let folder = open_folder(&fixture, "release")?;
+    let folder = world_writable_dir(&fixture, "release")?;
     let manifest = "version = 1\n[service.web]\ncommand = ['sleep', '1000']\npersistent = ['storage']";
     fs::write(folder.join("deployinator.toml"), manifest)?;
     run_ok(&fixture, &[0], &format!("push {} --wait", folder.display())).await?;
-    assert_eq!(inside(&fixture, "cat storage/photo").await?, "old\n");
+    assert_eq!(run_in_image(&fixture, "cat storage/photo").await?, "old\n");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn symlinked_writable_folder_copies_no_host_files() -> Result<()> {
     let fixture = start(TestFleet::headless(1, "")?, "").await?;
-    // Resolving this link exceeds the step limit.
+    // This link has more path components than link resolution allows.
     let mut endless = image("one", HEADLESS, &as_user("app"));
     endless.layers.push(Layer::default().link("tmp", &format!("{}/etc/ssl", "/..".repeat(1100))).finish());
     expect_exit(
@@ -160,14 +164,14 @@ async fn symlinked_writable_folder_copies_no_host_files() -> Result<()> {
     let mut linked = image("two", &format!("{HEADLESS}writable = ['keys']"), &as_user("app"));
     linked.layers.push(Layer::default().link("app/keys", "../../../etc/ssl").finish());
     run_ok(&fixture, &[0], &format!("push {} --wait", save(&fixture, &linked)?)).await?;
-    assert_eq!(inside(&fixture, "touch keys/own; ls /etc/ssl").await?, "own\n");
+    assert_eq!(run_in_image(&fixture, "touch keys/own; ls /etc/ssl").await?, "own\n");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn probe_start_failure_does_not_quarantine() -> Result<()> {
     let fixture = TestFleet::headless(1, "")?;
-    let shared = open_folder(&fixture, "shared")?;
+    let shared = world_writable_dir(&fixture, "shared")?;
     let fixture = start(fixture, &format!("mounts = ['{}:/shared']", shared.display())).await?;
     let manifest = format!("{HEADLESS}soak = '10m'\nprobe = {{ kind = 'command', command = ['true'] }}");
     run_ok(&fixture, &[0], &format!("push {}", save(&fixture, &image("one", &manifest, &as_user("app")))?))
@@ -182,7 +186,7 @@ async fn probe_start_failure_does_not_quarantine() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn runc_is_checked_early_and_gets_no_image_variables() -> Result<()> {
     let mut fixture = TestFleet::headless(2, "")?;
-    let folders = [open_folder(&fixture, "tools1")?, open_folder(&fixture, "tools2")?];
+    let folders = [world_writable_dir(&fixture, "tools1")?, world_writable_dir(&fixture, "tools2")?];
     let runc = sh("command -v runc")?;
     for (agent, folder) in fixture.fleet.agents.iter_mut().zip(&folders) {
         agent.environment.push(("PATH".into(), folder.display().to_string()));
@@ -201,7 +205,7 @@ async fn runc_is_checked_early_and_gets_no_image_variables() -> Result<()> {
     std::os::unix::fs::symlink(runc.trim(), folders[leader].join("runc"))?;
     let refusal = format!("{} cannot run this release: runc is not installed", other.host);
     expect_exit(&fixture, &[], leader, &push, (5, &refusal)).await?;
-    script(
+    write_script(
         &tools.join("runc"),
         r#"echo '{"level": "error", "msg": "the kernel says no"}' > runc.log; exit 1"#,
     )?;
@@ -211,7 +215,7 @@ async fn runc_is_checked_early_and_gets_no_image_variables() -> Result<()> {
     wait_for_output(&fixture, "status", "runc is not installed").await?;
     assert!(!fixture.events_at(0).await?.iter().any(|event| event.text.contains("draining")));
 
-    script(
+    write_script(
         &tools.join("new"),
         &format!("/bin/grep -c LD_PRELOAD /proc/$$/environ >&2; exec {} \"$@\"", runc.trim()),
     )?;
@@ -224,7 +228,7 @@ async fn runc_is_checked_early_and_gets_no_image_variables() -> Result<()> {
 }
 
 /// Gives the agent a network of its own, with a stand-in at the metadata service's address.
-const ISOLATED: &str = r#"ip link set lo up && ip address add 169.254.169.254/32 dev lo &&
+const ISOLATED_NETWORK: &str = r#"ip link set lo up && ip address add 169.254.169.254/32 dev lo &&
     { setpriv --pdeathsig KILL busybox httpd -f -p 169.254.169.254:80 -h /etc & exec "$@"; }"#;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -232,25 +236,25 @@ async fn metadata_block_covers_every_image_user() -> Result<()> {
     let mut fixture = TestFleet::headless(1, "")?;
     sh(&format!("chmod 755 {}", fixture.dir().display()))?;
     configure(&fixture, "user = 'nobody'\nmetadata = false")?;
-    // Without TLS, root may deploy through the socket, which is reachable from this network.
+    // Turn TLS off, so that root can deploy through the agent's Unix socket from outside the agent's network namespace.
     sh(&format!(
         "sed -i '/^\\[transport]/,/^\\[inventory]/{{/inventory/!d}}' {}",
         fixture.fleet.agents[0].config.display()
     ))?;
     fixture.fleet.agents[0].wrapper =
-        ["unshare", "--net", "sh", "-c", ISOLATED, "sh"].map(String::from).into();
+        ["unshare", "--net", "sh", "-c", ISOLATED_NETWORK, "sh"].map(String::from).into();
     fixture.fleet.start(0)?;
     let socket = fixture.fleet.agents[0].state.join("agent.sock");
     let wait_for_cli = async |arguments: &str, expected: &str| {
         let arguments = format!("{arguments} --agent {}", socket.display());
-        let plain = [("DEPLOYINATOR_TLS".into(), String::new())];
+        let no_tls = [("DEPLOYINATOR_TLS".into(), String::new())];
         poll_until(&arguments, async || {
-            expect_exit(&fixture, &plain, 0, &arguments, (0, expected)).await.ok()
+            expect_exit(&fixture, &no_tls, 0, &arguments, (0, expected)).await.ok()
         })
         .await
     };
-    let ask = "for user in root app; do su $user -c 'wget -qO- 169.254.169.254/group' 2>&1 | grep -o '^root\\|refused'; done | xargs echo got";
-    let config = json!({ "Cmd": ["sh", "-c", format!("{ask}; exec sleep 1000")], "User": "" });
+    let metadata_script = "for user in root app; do su $user -c 'wget -qO- 169.254.169.254/group' 2>&1 | grep -o '^root\\|refused'; done | xargs echo got";
+    let config = json!({ "Cmd": ["sh", "-c", format!("{metadata_script}; exec sleep 1000")], "User": "" });
     let policy = fixture.dir().join("policy.toml");
     fs::write(&policy, "soak = '100ms'")?;
     wait_for_cli(

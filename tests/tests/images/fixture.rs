@@ -47,7 +47,8 @@ fn build_base() -> Result<Vec<u8>> {
     Ok(layer.file("bin/demo-service", 0o755, fs::read(stripped.path())?).finish())
 }
 
-/// An image with `/app/name`, and with `manifest` unless that is empty. `config` overrides keys of its configuration.
+/// Builds an image with `name` in the file `/app/name`, and with `manifest`, unless empty, as its `deployinator.toml`.
+/// `config` overrides keys of the image configuration.
 pub(crate) fn image(name: &str, manifest: &str, config: &Value) -> Image {
     static BASE: OnceLock<Vec<u8>> = OnceLock::new();
     let base = BASE.get_or_init(|| build_base().expect("build the base layer")).clone();
@@ -55,15 +56,15 @@ pub(crate) fn image(name: &str, manifest: &str, config: &Value) -> Image {
     if !manifest.is_empty() {
         top = top.file("app/deployinator.toml", 0o644, manifest);
     }
-    let mut all =
+    let mut merged =
         json!({ "Cmd": ["demo-service"], "WorkingDir": "/app", "User": "app", "Env": ["PATH=/bin"] });
-    config.as_object().into_iter().flatten().for_each(|(key, value)| all[key] = value.clone());
-    Image::new(all, vec![base, top.finish()])
+    config.as_object().into_iter().flatten().for_each(|(key, value)| merged[key] = value.clone());
+    Image::new(merged, vec![base, top.finish()])
 }
 
 /// Writes the image as `docker save` does, and returns the file's path.
 pub(crate) fn save(fixture: &TestFleet, image: &Image) -> Result<String> {
-    let bytes = image.saved();
+    let bytes = image.docker_archive();
     let path = fixture.dir().join(format!("image-{}.tar", ociimage::fake::sha256(&bytes)));
     fs::write(&path, bytes)?;
     Ok(path.display().to_string())
@@ -91,13 +92,13 @@ pub(crate) fn configure(fixture: &TestFleet, keys: &str) -> Result<()> {
 pub(crate) async fn start(mut fixture: TestFleet, keys: &str) -> Result<TestFleet> {
     configure(&fixture, keys)?;
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL)).await?;
     fixture.set_policy("deadlines.healthy = '8s'").await?;
     Ok(fixture)
 }
 
-/// The command `run`, with a shell script.
+/// Builds a `deployinator run` command that runs a shell script for `service`.
 pub(crate) fn shell(fixture: &TestFleet, service: &str, script: &str) -> tokio::process::Command {
     let mut command = tokio::process::Command::from(fixture.fleet.cli());
     command.args(["run", "--service", service, "--", "sh", "-c", script]);
@@ -106,13 +107,13 @@ pub(crate) fn shell(fixture: &TestFleet, service: &str, script: &str) -> tokio::
 }
 
 /// Runs a script in the image of `web`, and returns its output.
-pub(crate) async fn inside(fixture: &TestFleet, script: &str) -> Result<String> {
+pub(crate) async fn run_in_image(fixture: &TestFleet, script: &str) -> Result<String> {
     let output = timeout(WAIT_TIMEOUT, shell(fixture, "web", script).output()).await??;
     ensure!(output.status.success(), "{script}: {output:?}");
     Ok(String::from_utf8(output.stdout)?)
 }
 
-/// The pids of the first host's init process and of its program.
+/// The pids of the container's init process and of the service's program, on the first host.
 pub(crate) async fn pids(fixture: &mut TestFleet) -> Result<(u32, u32)> {
     let init = *fixture.pids().await?.values().next().context("missing process")?;
     let children = fs::read_to_string(format!("/proc/{init}/task/{init}/children"))?;
@@ -120,20 +121,20 @@ pub(crate) async fn pids(fixture: &mut TestFleet) -> Result<(u32, u32)> {
 }
 
 /// A folder to which every account can write.
-pub(crate) fn open_folder(fixture: &TestFleet, name: &str) -> Result<PathBuf> {
+pub(crate) fn world_writable_dir(fixture: &TestFleet, name: &str) -> Result<PathBuf> {
     let path = fixture.dir().join(name);
     fs::create_dir(&path)?;
     fs::set_permissions(&path, fs::Permissions::from_mode(0o777))?;
     Ok(path)
 }
 
-pub(crate) fn script(path: &Path, text: &str) -> Result<()> {
+pub(crate) fn write_script(path: &Path, text: &str) -> Result<()> {
     fs::write(path, format!("#!/bin/sh\n{text}\n"))?;
     Ok(fs::set_permissions(path, fs::Permissions::from_mode(0o755))?)
 }
 
 /// The id of the release that `web` has completed.
-pub(crate) async fn completed(fixture: &TestFleet) -> Result<String> {
+pub(crate) async fn completed_release(fixture: &TestFleet) -> Result<String> {
     let status = fixture.fleet.status().await?;
     Ok(tests::web(&status).and_then(|web| web.completed.clone()).context("missing release")?.id)
 }

@@ -9,24 +9,24 @@ use serde_json::json;
 use tests::{AgentCommand, TestFleet, WAIT_TIMEOUT, expect_exit, poll_until, run_ok, wait_for_output};
 use tokio::time::timeout;
 
-use crate::fixture::{configure, image, inside, open_folder, save, sh, shell, start};
+use crate::fixture::{configure, image, run_in_image, save, sh, shell, start, world_writable_dir};
 
 const SEPARATE: &str = "persistent = ['storage']\n";
 const SHARED: &str = "persistent = ['storage']\ncontainer = {}\n";
 
-fn web(keys: &str) -> String {
+fn web_manifest(keys: &str) -> String {
     format!("version = 1\n[service.web]\n{keys}")
 }
 
-fn both(keys: &str) -> String {
-    format!("{}[service.worker]\n{keys}", web(keys))
+fn joint_manifest(keys: &str) -> String {
+    format!("{}[service.worker]\n{keys}", web_manifest(keys))
 }
 
-/// One host with `web` and `worker`, each with these keys.
-async fn fleet(web: &str, worker: &str) -> Result<TestFleet> {
-    let fixture = TestFleet::headless(1, &format!("[service.worker]\n{worker}"))?;
+/// Starts one host with the services `web` and `worker`. The arguments are extra configuration lines for each.
+async fn fleet(web_keys: &str, worker_keys: &str) -> Result<TestFleet> {
+    let fixture = TestFleet::headless(1, &format!("[service.worker]\n{worker_keys}"))?;
     sh(&format!("chmod 755 {}", fixture.dir().display()))?;
-    let fixture = start(fixture, web).await?;
+    let fixture = start(fixture, web_keys).await?;
     run_ok(&fixture, &[0], &format!("policy set {}/policy.toml worker", fixture.dir().display())).await?;
     Ok(fixture)
 }
@@ -48,13 +48,13 @@ async fn push(fixture: &TestFleet, manifest: &str) -> Result<String> {
 }
 
 async fn push_directory(fixture: &TestFleet, manifest: &str) -> Result<String> {
-    let folder = open_folder(fixture, "release")?;
+    let folder = world_writable_dir(fixture, "release")?;
     let manifest = manifest.replace("persistent", "command = ['sleep', '1000']\npersistent");
     fs::write(folder.join("deployinator.toml"), manifest)?;
     run_ok(fixture, &[0], &format!("push {} --wait", folder.display())).await
 }
 
-async fn in_worker(fixture: &TestFleet, script: &str) -> Result<String> {
+async fn run_in_worker(fixture: &TestFleet, script: &str) -> Result<String> {
     let output = timeout(WAIT_TIMEOUT, shell(fixture, "worker", script).output()).await??;
     ensure!(output.status.success(), "{script}: {output:?}");
     Ok(String::from_utf8(output.stdout)?)
@@ -63,9 +63,13 @@ async fn in_worker(fixture: &TestFleet, script: &str) -> Result<String> {
 #[tokio::test(flavor = "multi_thread")]
 async fn shared_folder_has_the_migration_and_survives_remove() -> Result<()> {
     let fixture = fleet("", "").await?;
-    push(&fixture, &format!("migrate = ['sh', '-c', 'echo tables > storage/db']\n{}", both(SHARED))).await?;
-    in_worker(&fixture, "echo job >> storage/db").await?;
-    assert_eq!(inside(&fixture, "cat storage/db").await?, "tables\njob\n");
+    push(
+        &fixture,
+        &format!("migrate = ['sh', '-c', 'echo tables > storage/db']\n{}", joint_manifest(SHARED)),
+    )
+    .await?;
+    run_in_worker(&fixture, "echo job >> storage/db").await?;
+    assert_eq!(run_in_image(&fixture, "cat storage/db").await?, "tables\njob\n");
     assert!(!run_ok(&fixture, &[0], "status").await?.contains("separate"));
 
     let agent = &fixture.fleet.agents[0];
@@ -75,7 +79,10 @@ async fn shared_folder_has_the_migration_and_survives_remove() -> Result<()> {
     expect_exit(&fixture, &[], 0, "remove web --yes --delete-data", (0, "storage (used by worker)")).await?;
     assert!(!agent.state.join("images/web/roots").exists());
     push(&fixture, &format!("version = 1\n[service.worker]\n{SHARED}")).await?;
-    assert_eq!(in_worker(&fixture, "echo more >> storage/db; cat storage/db").await?, "tables\njob\nmore\n");
+    assert_eq!(
+        run_in_worker(&fixture, "echo more >> storage/db; cat storage/db").await?,
+        "tables\njob\nmore\n"
+    );
 
     AgentCommand::new(fixture.agent_program(), &agent.config).replace("[service.worker]", "")?;
     fixture.fleet.signal(0, Signal::HUP)?;
@@ -88,12 +95,12 @@ async fn shared_folder_has_the_migration_and_survives_remove() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn rollback_returns_to_the_shared_folder() -> Result<()> {
     let fixture = fleet("", "").await?;
-    push(&fixture, &both(SHARED)).await?;
-    inside(&fixture, "echo shared > storage/db").await?;
-    push(&fixture, &both(SEPARATE)).await?;
-    in_worker(&fixture, "echo own > storage/db").await?;
+    push(&fixture, &joint_manifest(SHARED)).await?;
+    run_in_image(&fixture, "echo shared > storage/db").await?;
+    push(&fixture, &joint_manifest(SEPARATE)).await?;
+    run_in_worker(&fixture, "echo own > storage/db").await?;
     run_ok(&fixture, &[0], "rollback --service web --service worker --wait").await?;
-    assert_eq!(in_worker(&fixture, "cat storage/db").await?, "shared\n");
+    assert_eq!(run_in_worker(&fixture, "cat storage/db").await?, "shared\n");
     assert_eq!(fs::read_to_string(fixture.fleet.agents[0].state.join("data/worker/storage/db"))?, "own\n");
     wait_for_output(&fixture, "status", "data/worker/storage").await.map(drop)
 }
@@ -101,115 +108,118 @@ async fn rollback_returns_to_the_shared_folder() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn sharing_starts_only_with_a_joint_push() -> Result<()> {
     let fixture = fleet("", "").await?;
-    push(&fixture, &web(SHARED)).await?;
-    inside(&fixture, "echo tables > storage/db").await?;
+    push(&fixture, &web_manifest(SHARED)).await?;
+    run_in_image(&fixture, "echo tables > storage/db").await?;
     let worker = "command = ['sh', '-c', 'trap exit TERM; cp storage/db storage/seen; sleep 1000 & wait']";
-    let command = push_command(&fixture, &format!("{}{worker}", both(SHARED)), "app")?;
+    let command = push_command(&fixture, &format!("{}{worker}", joint_manifest(SHARED)), "app")?;
     expect_exit(&fixture, &[], 0, &format!("{command} --service worker"), (5, "push them together")).await?;
 
     run_ok(&fixture, &[0], &command).await?;
     poll_until("the running worker reads web's file", async || {
-        inside(&fixture, "grep tables storage/seen").await.ok()
+        run_in_image(&fixture, "grep tables storage/seen").await.ok()
     })
     .await
     .map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn holder_pushed_alone_keeps_sharing() -> Result<()> {
+async fn folder_stays_shared_when_one_service_is_pushed() -> Result<()> {
     let fixture = fleet("", "").await?;
-    // The worker creates the folder, with the ids of web.
-    let command = push_command(&fixture, &both(SHARED), "app")?;
+    // The worker creates the folder, using the uid range of web.
+    let command = push_command(&fixture, &joint_manifest(SHARED), "app")?;
     run_ok(&fixture, &[0], &format!("{command} --service worker --service web")).await?;
-    let command = push_command(&fixture, &format!("{}# next", both(SHARED)), "app")?;
+    let command = push_command(&fixture, &format!("{}# next", joint_manifest(SHARED)), "app")?;
     run_ok(&fixture, &[0], &format!("{command} --service worker")).await?;
-    inside(&fixture, "echo tables > storage/db").await?;
-    assert_eq!(in_worker(&fixture, "cat storage/db").await?, "tables\n");
+    run_in_image(&fixture, "echo tables > storage/db").await?;
+    assert_eq!(run_in_worker(&fixture, "cat storage/db").await?, "tables\n");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn holder_with_another_user_must_update_first() -> Result<()> {
+async fn folder_owner_must_update_first_when_user_changes() -> Result<()> {
     let fixture = fleet("user = 'nobody'", "").await?;
-    let reversed = |command: &str| format!("{command} --service worker --service web");
-    let command = push_command(&fixture, &both(SHARED), "2000")?;
-    push_directory(&fixture, &web(SEPARATE)).await?;
-    inside(&fixture, "echo one > storage/db").await?;
-    expect_exit(&fixture, &[], 0, &reversed(&command), (5, "list web first")).await?;
-    push(&fixture, &web(SEPARATE)).await?;
-    expect_exit(&fixture, &[], 0, &reversed(&command), (5, "list web first")).await?;
+    let worker_first = |command: &str| format!("{command} --service worker --service web");
+    let command = push_command(&fixture, &joint_manifest(SHARED), "2000")?;
+    push_directory(&fixture, &web_manifest(SEPARATE)).await?;
+    run_in_image(&fixture, "echo one > storage/db").await?;
+    expect_exit(&fixture, &[], 0, &worker_first(&command), (5, "list web first")).await?;
+    push(&fixture, &web_manifest(SEPARATE)).await?;
+    expect_exit(&fixture, &[], 0, &worker_first(&command), (5, "list web first")).await?;
 
-    // Only the start finds that the same name has another id.
-    let mut renumbered = image("shop", &both(SHARED), &json!({ "Cmd": ["sleep", "1000"] }));
+    // The same user name has a different uid in this image, which is detected only when the service starts.
+    let mut renumbered = image("shop", &joint_manifest(SHARED), &json!({ "Cmd": ["sleep", "1000"] }));
     renumbered.layers.push(Layer::default().file("etc/passwd", 0o644, "app:x:7:7::/:/bin/sh\n").finish());
-    let failing = reversed(&format!("push {} --wait", save(&fixture, &renumbered)?));
+    let failing = worker_first(&format!("push {} --wait", save(&fixture, &renumbered)?));
     expect_exit(&fixture, &[], 0, &failing, (3, "list web first")).await?;
-    inside(&fixture, "echo two >> storage/db").await?;
+    run_in_image(&fixture, "echo two >> storage/db").await?;
 
     run_ok(&fixture, &[0], &command).await?;
-    assert_eq!(in_worker(&fixture, "echo three >> storage/db; cat storage/db").await?, "one\ntwo\nthree\n");
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn another_application_shares_nothing() -> Result<()> {
-    let fixture = fleet("", "").await?;
-    push(&fixture, &format!("name = 'shop'\n{}", both(SHARED))).await?;
-    inside(&fixture, "echo shop > storage/db").await?;
-    let wiki = format!("name = 'wiki'\n{}", both(SHARED));
-    let command = format!("{} --service worker --rename-from shop", push_command(&fixture, &wiki, "app")?);
-    let link = "data/worker/.deployinator-shared/storage";
-    expect_exit(&fixture, &[], 0, &command, (5, link)).await?;
-
-    fs::remove_file(fixture.fleet.agents[0].state.join(link))?;
-    run_ok(&fixture, &[0], &command).await?;
-    assert_eq!(in_worker(&fixture, "echo wiki >> storage/db; cat storage/db").await?, "wiki\n");
-    let ids = "cat /proc/self/uid_map";
-    assert_ne!(in_worker(&fixture, ids).await?, inside(&fixture, ids).await?);
-
-    // Both have data now, which is no conflict.
-    let next = push_command(&fixture, &format!("{wiki}# next"), "app")?.replace("--wait", "--dry-run");
-    run_ok(&fixture, &[0], &format!("{next} --service worker")).await.map(drop)
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn adding_the_key_never_merges_and_can_be_rolled_back() -> Result<()> {
-    let fixture = fleet("", "").await?;
-    // The worker holds the data, so web changes its ids, also in a folder that only it has.
-    let manifest = |keys| both(keys).replacen("'storage'", "'storage', 'uploads'", 1);
-    push(&fixture, &manifest(SEPARATE)).await?;
-    inside(&fixture, "echo web > storage/db; echo one > uploads/file").await?;
-    in_worker(&fixture, "echo worker > storage/db").await?;
-    let command = push_command(&fixture, &manifest(SHARED), "app")?;
-    let refusal = expect_exit(&fixture, &[], 0, &command, (5, "data/web/storage")).await?;
-    assert!(refusal.contains("data/worker/storage"), "{refusal}");
-
-    inside(&fixture, "rm storage/db").await?;
-    run_ok(&fixture, &[0], &command).await?;
-    inside(&fixture, "echo web >> storage/db && echo two >> uploads/file").await?;
-    let dropping = push_command(&fixture, &manifest(SEPARATE), "app")?.replace("--wait", "--dry-run");
-    let output = run_ok(&fixture, &[0], &format!("{dropping} --service web")).await?;
-    assert_eq!(output.matches("shared data").count(), 1, "{output}");
-    expect_exit(&fixture, &[], 0, "rollback --service web --service worker --wait", (0, "shared data stays"))
-        .await?;
-    assert_eq!(in_worker(&fixture, "cat storage/db").await?, "worker\nweb\n");
     assert_eq!(
-        inside(&fixture, "ls storage; echo three >> uploads/file; cat uploads/file").await?,
+        run_in_worker(&fixture, "echo three >> storage/db; cat storage/db").await?,
         "one\ntwo\nthree\n"
     );
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn shared_folder_follows_from_a_directory_and_back() -> Result<()> {
+async fn another_application_shares_nothing() -> Result<()> {
+    let fixture = fleet("", "").await?;
+    push(&fixture, &format!("name = 'shop'\n{}", joint_manifest(SHARED))).await?;
+    run_in_image(&fixture, "echo shop > storage/db").await?;
+    let wiki = format!("name = 'wiki'\n{}", joint_manifest(SHARED));
+    let command = format!("{} --service worker --rename-from shop", push_command(&fixture, &wiki, "app")?);
+    let link = "data/worker/.deployinator-shared/storage";
+    expect_exit(&fixture, &[], 0, &command, (5, link)).await?;
+
+    fs::remove_file(fixture.fleet.agents[0].state.join(link))?;
+    run_ok(&fixture, &[0], &command).await?;
+    assert_eq!(run_in_worker(&fixture, "echo wiki >> storage/db; cat storage/db").await?, "wiki\n");
+    let ids = "cat /proc/self/uid_map";
+    assert_ne!(run_in_worker(&fixture, ids).await?, run_in_image(&fixture, ids).await?);
+
+    // Both services now have data in `storage`. That is not a conflict, because they belong to different applications.
+    let next = push_command(&fixture, &format!("{wiki}# next"), "app")?.replace("--wait", "--dry-run");
+    run_ok(&fixture, &[0], &format!("{next} --service worker")).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn adding_container_key_merges_no_data_and_is_reversible() -> Result<()> {
+    let fixture = fleet("", "").await?;
+    // The worker has the data, so web switches to the worker's uid range, even for a folder that only web uses.
+    let manifest = |keys| joint_manifest(keys).replacen("'storage'", "'storage', 'uploads'", 1);
+    push(&fixture, &manifest(SEPARATE)).await?;
+    run_in_image(&fixture, "echo web > storage/db; echo one > uploads/file").await?;
+    run_in_worker(&fixture, "echo worker > storage/db").await?;
+    let command = push_command(&fixture, &manifest(SHARED), "app")?;
+    let refusal = expect_exit(&fixture, &[], 0, &command, (5, "data/web/storage")).await?;
+    assert!(refusal.contains("data/worker/storage"), "{refusal}");
+
+    run_in_image(&fixture, "rm storage/db").await?;
+    run_ok(&fixture, &[0], &command).await?;
+    run_in_image(&fixture, "echo web >> storage/db && echo two >> uploads/file").await?;
+    let dropping = push_command(&fixture, &manifest(SEPARATE), "app")?.replace("--wait", "--dry-run");
+    let output = run_ok(&fixture, &[0], &format!("{dropping} --service web")).await?;
+    assert_eq!(output.matches("shared data").count(), 1, "{output}");
+    expect_exit(&fixture, &[], 0, "rollback --service web --service worker --wait", (0, "shared data stays"))
+        .await?;
+    assert_eq!(run_in_worker(&fixture, "cat storage/db").await?, "worker\nweb\n");
+    assert_eq!(
+        run_in_image(&fixture, "ls storage; echo three >> uploads/file; cat uploads/file").await?,
+        "one\ntwo\nthree\n"
+    );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn shared_folder_survives_switch_between_directory_and_image() -> Result<()> {
     let fixture = fleet("user = 'nobody'", "user = 'nobody'").await?;
-    push_directory(&fixture, &both(SEPARATE)).await?;
-    inside(&fixture, "echo one > storage/db").await?;
-    push(&fixture, &both("container = {}\npersistent = ['/app/storage', 'uploads']\n")).await?;
-    in_worker(&fixture, "echo two >> storage/db").await?;
+    push_directory(&fixture, &joint_manifest(SEPARATE)).await?;
+    run_in_image(&fixture, "echo one > storage/db").await?;
+    push(&fixture, &joint_manifest("container = {}\npersistent = ['/app/storage', 'uploads']\n")).await?;
+    run_in_worker(&fixture, "echo two >> storage/db").await?;
     run_ok(&fixture, &[0], "rollback --service worker --service web --wait").await?;
-    in_worker(&fixture, "echo three >> storage/db").await?;
-    assert_eq!(inside(&fixture, "cat storage/db").await?, "one\ntwo\nthree\n");
+    run_in_worker(&fixture, "echo three >> storage/db").await?;
+    assert_eq!(run_in_image(&fixture, "cat storage/db").await?, "one\ntwo\nthree\n");
     Ok(())
 }
 
@@ -220,55 +230,56 @@ async fn push_warns_of_services_on_different_hosts() -> Result<()> {
         .replace("[service.web]", "[service.worker]\n[service.web]")?;
     let fixture = start(fixture, "").await?;
     wait_for_output(&fixture, "status", "worker").await?;
-    let command = push_command(&fixture, &both(SHARED), "app")?.replace("--wait", "--dry-run");
+    let command = push_command(&fixture, &joint_manifest(SHARED), "app")?.replace("--wait", "--dry-run");
     expect_exit(&fixture, &[], 0, &command, (0, "worker (h2) share files only on the same host"))
         .await
         .map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn new_folders_keep_their_modes_behind_a_closed_parent() -> Result<()> {
+async fn new_folders_keep_their_modes_under_a_private_parent() -> Result<()> {
     let fixture = fleet("user = 'nobody'", "").await?;
-    let manifest = web("persistent = ['uploads', 'database', '/data']\n");
+    let manifest = web_manifest("persistent = ['uploads', 'database', '/data']\n");
     run_ok(&fixture, &[0], &push_command(&fixture, &manifest, "root")?).await?;
-    assert_eq!(inside(&fixture, "stat -c '%a %u' uploads database").await?, "777 0\n700 1000\n");
-    inside(&fixture, "chown app /data && su app -c 'touch uploads/a database/a /data/a'").await?;
+    assert_eq!(run_in_image(&fixture, "stat -c '%a %u' uploads database").await?, "777 0\n700 1000\n");
+    run_in_image(&fixture, "chown app /data && su app -c 'touch uploads/a database/a /data/a'").await?;
     let data = fixture.fleet.agents[0].state.join("data");
     let list = |path| sh(&format!("setpriv --reuid 7 --regid 7 --clear-groups ls {}/{path}", data.display()));
     list("")?;
     assert!(list("web/uploads").is_err());
 
-    push_directory(&fixture, &web("persistent = ['uploads']\n")).await?;
-    assert_eq!(inside(&fixture, "touch uploads/b; ls uploads/").await?, "a\nb\n");
+    push_directory(&fixture, &web_manifest("persistent = ['uploads']\n")).await?;
+    assert_eq!(run_in_image(&fixture, "touch uploads/b; ls uploads/").await?, "a\nb\n");
     assert!(list("web/uploads").is_err());
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn key_keeps_only_persistent_folders_and_reports_old_data() -> Result<()> {
+async fn container_key_keeps_only_persistent_folders_and_reports_old_data() -> Result<()> {
     let fixture = fleet("", "").await?;
-    push(&fixture, &web(SEPARATE)).await?;
-    push(&fixture, &web("writable = ['storage']")).await?;
-    inside(&fixture, "echo precious > storage/db").await?;
+    push(&fixture, &web_manifest(SEPARATE)).await?;
+    push(&fixture, &web_manifest("writable = ['storage']")).await?;
+    run_in_image(&fixture, "echo precious > storage/db").await?;
     let output =
-        push(&fixture, &web("container = {}\nwritable = ['storage']\npersistent = ['uploads']")).await?;
+        push(&fixture, &web_manifest("container = {}\nwritable = ['storage']\npersistent = ['uploads']"))
+            .await?;
     assert!(output.contains("former persistent folder"), "{output}");
     sh(&format!("grep -qr precious {}/data/web", fixture.fleet.agents[0].state.display()))?;
 
-    inside(&fixture, "touch storage/new uploads/new && ! grep ' /tmp ' /proc/mounts").await?;
-    assert_eq!(inside(&fixture, "ls */new; stat -c '%a %u' uploads").await?, "uploads/new\n777 0\n");
+    run_in_image(&fixture, "touch storage/new uploads/new && ! grep ' /tmp ' /proc/mounts").await?;
+    assert_eq!(run_in_image(&fixture, "ls */new; stat -c '%a %u' uploads").await?, "uploads/new\n777 0\n");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn shared_ids_need_and_get_the_metadata_block() -> Result<()> {
+async fn services_sharing_a_uid_range_must_both_block_metadata() -> Result<()> {
     const BLOCKED: &str = "user = 'nobody'\nmetadata = false";
     let mut fixture = TestFleet::headless(1, &format!("[service.worker]\n{BLOCKED}"))?;
     let dir = fixture.dir().display().to_string();
     let config = fixture.fleet.agents[0].config.clone();
     let state = fixture.fleet.agents[0].state.display().to_string();
     configure(&fixture, "# keys of web")?;
-    // The rules go into a network of the agent's own. Without TLS, root may deploy through its socket.
+    // The firewall rules go into the agent's own network namespace. Without TLS, root may deploy through its socket.
     sh(&format!(
         "chmod 755 {dir}; sed -i '/^\\[transport]/,/^\\[inventory]/{{/inventory/!d}}' {}",
         config.display()
@@ -279,17 +290,17 @@ async fn shared_ids_need_and_get_the_metadata_block() -> Result<()> {
     fs::write(fixture.dir().join("policy.toml"), "soak = '100ms'")?;
     let command = format!(
         "{} --policy {dir}/policy.toml --agent {state}/agent.sock",
-        push_command(&fixture, &both(SHARED), "app")?
+        push_command(&fixture, &joint_manifest(SHARED), "app")?
     );
-    let plain = [("DEPLOYINATOR_TLS".into(), String::new())];
+    let no_tls = [("DEPLOYINATOR_TLS".into(), String::new())];
     let dry_run = command.replace("--wait", "--dry-run");
     poll_until("the push is refused", async || {
-        expect_exit(&fixture, &plain, 0, &dry_run, (5, "set it for both")).await.ok()
+        expect_exit(&fixture, &no_tls, 0, &dry_run, (5, "set it for both")).await.ok()
     })
     .await?;
 
     AgentCommand::new(fixture.agent_program(), &config).replace("# keys of web", BLOCKED)?;
-    expect_exit(&fixture, &plain, 0, &command, (0, "")).await?;
+    expect_exit(&fixture, &no_tls, 0, &command, (0, "")).await?;
     let pid = tests::keeper_of(&fixture.fleet.agents[0])?.as_raw_nonzero();
     let rules = sh(&format!("nsenter -n -t {pid} nft list table inet deployinator-worker"))?;
     assert!(rules.contains(fs::read_to_string(format!("{state}/images/web/first-id"))?.trim()), "{rules}");

@@ -1,4 +1,5 @@
-//! Containers on unusual hosts. Each test starts init directly, in a mount namespace that imitates such a host.
+//! Containers on unusual hosts. Each test starts the container's init process without an agent, in a mount namespace
+//! that imitates such a host.
 
 use std::process::Command;
 
@@ -19,7 +20,7 @@ const PRELUDE: &str = r#"
 #[derive(Clone, Copy, PartialEq)]
 enum Root {
     ReadOnly,
-    /// Its changes are in the folder `disk`.
+    /// An overlay stores changes to the root file system in the folder `disk`.
     Writable,
 }
 
@@ -77,7 +78,8 @@ fn unsuitable_file_system_is_reported() -> Result<()> {
 
 #[test]
 fn container_sees_its_cgroup_as_root() -> Result<()> {
-    // This file stands in for `memory.max`, which needs a controller that the machine may have given to cgroup v1.
+    // The test reads `cgroup.max.depth` instead of `memory.max`, because the machine may have assigned the memory
+    // controller to cgroup v1.
     let script = r#"
         mkdir v2; mount --bind "$(findmnt -nft cgroup2 -o TARGET)" v2; umount -l /sys/fs/cgroup; mount --move v2 /sys/fs/cgroup
         own=/sys/fs/cgroup$(sed -n 's/^0:://p' /proc/self/cgroup)/test-$$
@@ -92,7 +94,7 @@ fn container_sees_its_cgroup_as_root() -> Result<()> {
     Ok(())
 }
 
-/// runc 1.2 and later warn of a container without one.
+/// runc 1.2 and later warn about a container without a private PID namespace.
 #[test]
 fn runc_gets_a_private_pid_namespace() -> Result<()> {
     let runc = sh("command -v runc")?;

@@ -4,7 +4,7 @@ use std::net::TcpListener;
 
 use anyhow::Result;
 use serde_json::{Value, json};
-use tests::{AgentCommand, Files, TestFleet, Web, expect_exit, run_ok, wait_for_output};
+use tests::{AgentCommand, FileServer, TestFleet, WebServer, expect_exit, run_ok, wait_for_output};
 
 use crate::fixture::{WEB, deploy, image, save, start};
 
@@ -19,7 +19,8 @@ fn exposing(port: u16) -> Value {
     json!({ "ExposedPorts": { "80/tcp": {}, format!("{port}/tcp"): {} } })
 }
 
-/// An image whose back end listens on `port`. Like php-fpm, that process does not show its variables.
+/// The configuration of an image with a back-end process that listens on `port`. As with php-fpm, the service's
+/// environment variables are not visible in that process.
 fn with_back_end(port: u16) -> Value {
     let mut config = exposing(port);
     let script = format!("env -i /bin/httpd -p $DEMO_BIND:{port}; exec demo-service");
@@ -27,7 +28,7 @@ fn with_back_end(port: u16) -> Value {
     config
 }
 
-/// A fleet whose hosts, from the number `first` on, also declare `blog`.
+/// Starts a fleet in which the hosts with index `first` or higher also declare the service `blog`.
 async fn with_blog(hosts: usize, first: usize, keys: &str) -> Result<TestFleet> {
     let fixture = TestFleet::new(hosts).await?;
     for agent in &fixture.fleet.agents[first..] {
@@ -86,8 +87,8 @@ async fn hosts_without_the_image_check_its_ports() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn channel_waits_for_a_taken_inner_port() -> Result<()> {
-    let channel = Web::start().await?;
-    let files = Files::start().await?;
+    let channel = WebServer::start().await?;
+    let files = FileServer::start().await?;
     let keys = format!("channel = {{ url = '{}', poll = '200ms' }}", channel.url());
     let fixture = start(TestFleet::new(1).await?, &keys).await?;
     let (holder, port) = listener(&fixture)?;
@@ -129,7 +130,7 @@ async fn port_advice_matches_the_cause() -> Result<()> {
     let fixture = start(TestFleet::new(1).await?, "").await?;
     for (script, cause, remedy) in [
         ("httpd -f -p $DEMO_BIND:8270", "listens on port 8270, but PORT is 8100", "image listen on PORT"),
-        // Some machines let every user bind port 80, so this only prints the error.
+        // Some machines let every user bind port 80, so this script fakes the error instead of binding the port.
         ("echo 'httpd: bind: Permission denied'; exit 1", "cannot listen on port 80", "image listen on PORT"),
         ("touch /app/database", "add container = {}", "data under persistent"),
     ] {

@@ -12,15 +12,15 @@ use serde_json::json;
 use tests::{TestFleet, WAIT_TIMEOUT, expect_exit, poll_until, run_ok, wait_for_output};
 use tokio::{io::AsyncWriteExt as _, time::timeout};
 
-use crate::fixture::{HEADLESS, deploy, image, inside, pids, save, shell, start};
+use crate::fixture::{HEADLESS, deploy, image, pids, run_in_image, save, shell, start};
 
-async fn host(keys: &str) -> Result<TestFleet> {
+async fn start_host(keys: &str) -> Result<TestFleet> {
     start(TestFleet::headless(1, "")?, keys).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn process_gets_user_variables_secrets_and_limits() -> Result<()> {
-    let mut fixture = host("").await?;
+    let mut fixture = start_host("").await?;
     let secrets = fixture.dir().join("prod.env");
     fs::write(&secrets, "FROM_SECRET=a-long-secret-value")?;
     run_ok(&fixture, &[0], &format!("secrets import {}", secrets.display())).await?;
@@ -31,7 +31,7 @@ async fn process_gets_user_variables_secrets_and_limits() -> Result<()> {
     let manifest =
         format!("{HEADLESS}environment.BOTH = 'manifest'\nlimits = {{ open_files = 300, processes = 50 }}");
     deploy(&fixture, "one", &manifest, &config).await?;
-    let report = inside(
+    let report = run_in_image(
         &fixture,
         "id; pwd; echo $PATH $HOME $WRAPPED $OWN $BOTH ${#FROM_SECRET} [$DEPLOYINATOR_TASK]; ulimit -n",
     )
@@ -44,7 +44,7 @@ async fn process_gets_user_variables_secrets_and_limits() -> Result<()> {
     assert!(
         fs::read_to_string(format!("/proc/{program}/environ"))?.contains("FROM_SECRET=a-long-secret-value")
     );
-    let forked = inside(&fixture, "for n in $(seq 60); do sleep 5 & done").await;
+    let forked = run_in_image(&fixture, "for n in $(seq 60); do sleep 5 & done").await;
     assert!(forked.is_err_and(|error| error.to_string().contains("fork")));
 
     let mut piped =
@@ -57,7 +57,7 @@ async fn process_gets_user_variables_secrets_and_limits() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stop_signal_reaches_the_main_process_first() -> Result<()> {
-    let fixture = host("").await?;
+    let fixture = start_host("").await?;
     fixture.set_policy("stop_grace = '10m'").await?;
     let traps = "sh -c 'trap \"echo child stops; exit\" USR1; echo ready; while :; do sleep 0.1; done' & \
                  trap 'echo main stops; n=1' USR1; until [ $n ]; do sleep 0.1; done; sleep 0.5; echo main ends";
@@ -84,14 +84,14 @@ async fn process_1_gets_readiness_and_a_held_socket() -> Result<()> {
 }
 
 async fn check_readiness_and_socket(manifest: &str) -> Result<()> {
-    let fixture = host("").await?;
+    let fixture = start_host("").await?;
     fixture.set_policy("stop_grace = '1s'\ndeadlines.healthy = '8s'").await?;
     let manifest = format!("{manifest}port = 8100\nsocket = 'held'\nready = 'notify'");
     let report = "echo socket $LISTEN_FDS $(($LISTEN_PID - $$)) $(readlink /proc/self/fd/3); exec demo-service --port 8101";
     deploy(&fixture, "one", &manifest, &json!({ "Cmd": ["sh", "-c", report] })).await?;
     wait_for_output(&fixture, "logs", "socket 1 0 socket:[").await?;
-    let silent = save(&fixture, &image("two", &manifest, &json!({ "Cmd": ["sleep", "1000"] })))?;
-    expect_exit(&fixture, &[], 0, &format!("push {silent} --wait"), (1, "READY=1")).await.map(drop)
+    let never_ready = save(&fixture, &image("two", &manifest, &json!({ "Cmd": ["sleep", "1000"] })))?;
+    expect_exit(&fixture, &[], 0, &format!("push {never_ready} --wait"), (1, "READY=1")).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -105,17 +105,17 @@ async fn process_1_gets_a_terminal() -> Result<()> {
 }
 
 async fn check_console(manifest: &str) -> Result<()> {
-    let fixture = host("").await?;
+    let fixture = start_host("").await?;
     deploy(&fixture, "one", manifest, &json!({ "Cmd": ["sleep", "1000"] })).await?;
     let pty = nix::pty::openpty(None, None)?;
     let mut terminal = &File::from(pty.master);
     rustix::io::ioctl_fionbio(terminal, true)?;
     tcsetwinsize(&pty.slave, Winsize { ws_row: 31, ws_col: 99, ws_xpixel: 0, ws_ypixel: 0 })?;
     let console = |script| {
-        let end = || pty.slave.try_clone();
-        shell(&fixture, "web", script).stdin(end()?).stdout(end()?).stderr(end()?).spawn()
+        let slave = || pty.slave.try_clone();
+        shell(&fixture, "web", script).stdin(slave()?).stdout(slave()?).stderr(slave()?).spawn()
     };
-    let shows = async |mut terminal: &File, text: &str| {
+    let wait_for_text = async |mut terminal: &File, text: &str| {
         let mut screen = Vec::new();
         let found = poll_until(text, async || {
             // The read ends with `WouldBlock`.
@@ -127,21 +127,21 @@ async fn check_console(manifest: &str) -> Result<()> {
     let mut child = console(
         "trap 'exit 9' INT; echo ready; read x </dev/tty; echo got $x $(stty size); while :; do sleep 0.1; done",
     )?;
-    shows(terminal, "ready\r\n").await?;
+    wait_for_text(terminal, "ready\r\n").await?;
     terminal.write_all(b"hello\r")?;
-    shows(terminal, "got hello 31 99\r\n").await?;
+    wait_for_text(terminal, "got hello 31 99\r\n").await?;
     terminal.write_all(b"\x03")?;
     assert_eq!(timeout(WAIT_TIMEOUT, child.wait()).await??.code(), Some(9));
 
     let mut child = console("PS1=prompt exec sh")?;
-    shows(terminal, "prompt").await?;
+    wait_for_text(terminal, "prompt").await?;
     child.kill().await?;
     wait_for_output(&fixture, "runs list", "stopped").await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn status_counts_the_memory_in_a_container() -> Result<()> {
-    let fixture = host("").await?;
+    let fixture = start_host("").await?;
     // `dd` keeps its buffer while it waits for the pipe.
     let config = json!({ "Cmd": ["sh", "-c", "dd if=/dev/zero bs=64M count=1 | sleep 1000"] });
     deploy(&fixture, "one", HEADLESS, &config).await?;

@@ -6,14 +6,16 @@ use anyhow::{Context, Result};
 use rustix::process::{Pid, Signal};
 use serde_json::json;
 use tests::{
-    AgentCommand, Files, TestFleet, Web, answer_at, expect_exit, keeper_of, poll_until, run_ok, signal,
-    wait_for_output,
+    AgentCommand, FileServer, TestFleet, WebServer, expect_exit, keeper_of, poll_until, query_release_at,
+    run_ok, signal, wait_for_output,
 };
 
-use crate::fixture::{HEADLESS, WEB, completed, deploy, image, open_folder, pids, save, sh, shell, start};
+use crate::fixture::{
+    HEADLESS, WEB, completed_release, deploy, image, pids, save, sh, shell, start, world_writable_dir,
+};
 
 async fn wait_until_serving(fixture: &TestFleet, port: u16, release: &str) -> Result<()> {
-    let answer = async || answer_at(fixture.fleet.agents[0].address.ip(), port).await.ok();
+    let answer = async || query_release_at(fixture.fleet.agents[0].address.ip(), port).await.ok();
     poll_until(&format!("port {port} serves {release}"), async || {
         answer().await.filter(|it| it.contains(release))
     })
@@ -24,7 +26,7 @@ async fn wait_until_serving(fixture: &TestFleet, port: u16, release: &str) -> Re
 #[tokio::test(flavor = "multi_thread")]
 async fn two_services_migrate_once_and_roll_back() -> Result<()> {
     let fixture = TestFleet::new(2).await?;
-    let shared = open_folder(&fixture, "shared")?;
+    let shared = world_writable_dir(&fixture, "shared")?;
     AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[1].config)
         .replace("[service.web]", "[service.worker]\n[service.web]")?;
     let fixture = start(fixture, &format!("mounts = ['{}:/shared:rw']", shared.display())).await?;
@@ -35,7 +37,7 @@ async fn two_services_migrate_once_and_roll_back() -> Result<()> {
         "migrate = ['sh', '-c', 'cat name >> /shared/migrations']\n{WEB}[service.worker]\ncommand = ['sleep', '1000']"
     );
     deploy(&fixture, "one", &manifest, &json!({})).await?;
-    let first = completed(&fixture).await?;
+    let first = completed_release(&fixture).await?;
     let load = fixture.load()?;
     let output = deploy(&fixture, "two", &manifest, &json!({})).await?;
     assert!(output.contains("uploaded 1 of 2 layers"), "{output}");
@@ -56,17 +58,17 @@ async fn two_services_migrate_once_and_roll_back() -> Result<()> {
 async fn container_outlives_its_agent_and_keeper() -> Result<()> {
     let mut fixture = start(TestFleet::new(1).await?, "").await?;
     deploy(&fixture, "one", "", &json!({ "ExposedPorts": { "80/tcp": {}, "8250/tcp": {} } })).await?;
-    let release = completed(&fixture).await?;
+    let release = completed_release(&fixture).await?;
     let before = pids(&mut fixture).await?;
     let keeper = keeper_of(&fixture.fleet.agents[0])?;
     fixture.fleet.kill(0)?;
     signal(keeper, Signal::KILL)?;
     wait_until_serving(&fixture, 8250, &release).await?;
     fixture.fleet.start(0)?;
-    fixture.all_on(&release).await?;
+    fixture.wait_until_all_serve(&release).await?;
     assert_eq!(pids(&mut fixture).await?, before);
 
-    // A crash of init takes the whole container along, and the keeper starts a new one.
+    // Killing the container's init process ends the whole container, and the keeper starts a new container.
     signal(Pid::from_raw(before.0.cast_signed()).context("missing pid")?, Signal::KILL)?;
     poll_until("the program has exited", async || fs::metadata(format!("/proc/{}", before.1)).err()).await?;
     wait_until_serving(&fixture, 8250, &release).await?;
@@ -87,7 +89,7 @@ async fn beside_instances_and_a_command_probe_work() -> Result<()> {
     deploy(&fixture, "one", &manifest, &wrapped).await?;
     let load = fixture.load()?;
     deploy(&fixture, "two", &manifest, &wrapped).await?;
-    wait_until_serving(&fixture, 8211, &completed(&fixture).await?).await?;
+    wait_until_serving(&fixture, 8211, &completed_release(&fixture).await?).await?;
     assert_eq!(load.stop().await.failed, 0);
     let unready = save(&fixture, &image("three", &manifest, &json!({})))?;
     expect_exit(&fixture, &[], 0, &format!("push {unready} --wait"), (1, "sh exited with code 1"))
@@ -98,8 +100,8 @@ async fn beside_instances_and_a_command_probe_work() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn archive_in_a_channel_rolls_out_once_it_is_signed() -> Result<()> {
     let fixture = TestFleet::new(1).await?;
-    let channel = Web::start().await?;
-    let files = Files::start().await?;
+    let channel = WebServer::start().await?;
+    let files = FileServer::start().await?;
     let dir = fixture.dir().display().to_string();
     sh(&format!("cd {dir}; ssh-keygen -q -t ed25519 -N '' -f ann; echo \"ann $(cat ann.pub)\" > signers"))?;
     let keys = format!(

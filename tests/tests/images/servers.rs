@@ -1,6 +1,7 @@
 //! Images in the style of the official nginx, PHP, Redis and PostgreSQL images, with Debian's programs.
 //!
-//! Like those, they start as root, write to their own files, log through links, and change their user.
+//! Like the official images, they start as root, write to their own files, log through symlinks to standard output,
+//! and switch to another user.
 
 use std::{collections::BTreeSet, fs};
 
@@ -13,10 +14,10 @@ use tests::{TestFleet, expect_exit, poll_until, run_ok, wait_for_output};
 use crate::fixture::{image, save, sh, start};
 
 /// The id of the user `app`.
-const APP: u64 = 1000;
+const APP_UID: u64 = 1000;
 
-/// A layer with these files of this machine, and the libraries that they need.
-fn programs(patterns: &str) -> Result<Layer> {
+/// Builds a layer with the local files that match `patterns`, and the shared libraries that they need.
+fn layer_with_programs(patterns: &str) -> Result<Layer> {
     let list = sh(&format!(
         "find -L {patterns} -type f; find -L {patterns} -type f '(' -executable -o -name '*.so' ')' \
          -exec ldd {{}} + | grep -oP '/\\S+(?= \\(0x)'"
@@ -42,7 +43,13 @@ impl Server {
     }
 
     /// The arguments that push an image whose entry point is `script`.
-    fn push(&self, layer: Layer, script: &str, mut config: Value, persistent: &[&str]) -> Result<String> {
+    fn push_command(
+        &self,
+        layer: Layer,
+        script: &str,
+        mut config: Value,
+        persistent: &[&str],
+    ) -> Result<String> {
         let manifest = format!(
             "version = 1\n[service.web]\ncontainer = {{}}\nport = {SERVICE_PORT}\npersistent = {persistent:?}\n"
         );
@@ -65,7 +72,7 @@ impl Server {
     fn nginx(&self, port: &str) -> Result<String> {
         let config = "user app; pid /var/run/nginx.pid; error_log /var/log/nginx/error.log notice; events {}
             http { access_log /var/log/nginx/access.log; server { listen LISTEN; root /app; } }";
-        let layer = programs("/usr/sbin/nginx")?
+        let layer = layer_with_programs("/usr/sbin/nginx")?
             .file("etc/nginx/nginx.conf", 0o644, config)
             .folder("var/lib/nginx", 0o755)
             .link("var/log/nginx/access.log", "/dev/stdout")
@@ -73,7 +80,7 @@ impl Server {
         let script =
             format!("echo configuring; sed -i s/LISTEN/$ADDRESS:{port}/ /etc/nginx/nginx.conf; exec \"$@\"");
         let config = json!({ "Cmd": ["nginx", "-g", "daemon off;"], "StopSignal": "SIGQUIT", "ExposedPorts": { "80/tcp": {} } });
-        self.push(layer, &script, config, &[])
+        self.push_command(layer, &script, config, &[])
     }
 
     fn apache(&self, port: &str) -> Result<String> {
@@ -95,7 +102,7 @@ impl Server {
         );
         let page = "<?php file_put_contents('uploads/visits', 'x', FILE_APPEND); readfile('uploads/visits');";
         let files = format!("{modules}/mod_mpm_prefork.so {modules}/mod_authz_core.so {}", php.trim());
-        let layer = programs(&format!("/usr/sbin/apache2 /usr/share/zoneinfo/UTC {files}"))?
+        let layer = layer_with_programs(&format!("/usr/sbin/apache2 /usr/share/zoneinfo/UTC {files}"))?
             .file("etc/apache2/apache2.conf", 0o644, config)
             .folder("run/apache2", 0o1777)
             .link("var/log/apache2/access.log", "/dev/stdout")
@@ -103,7 +110,7 @@ impl Server {
             .file("var/www/html/index.php", 0o644, page)
             .folder("var/www/html/uploads", 0o777);
         let config = json!({ "Cmd": ["apache2", "-DFOREGROUND"], "StopSignal": "SIGWINCH", "ExposedPorts": { "80/tcp": {} } });
-        self.push(layer, "exec \"$@\"", config, &["/var/www/html/uploads"])
+        self.push_command(layer, "exec \"$@\"", config, &["/var/www/html/uploads"])
     }
 }
 
@@ -128,7 +135,7 @@ async fn apache_runs_php_and_keeps_uploads() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn failure_on_port_80_says_to_listen_on_port() -> Result<()> {
+async fn port_80_failure_suggests_the_port_variable() -> Result<()> {
     let server = Server::new().await?;
     for push in [server.nginx("80")?, server.apache("80")?] {
         let output = expect_exit(&server.fixture, &[], 0, &push, (1, "next:")).await?;
@@ -141,15 +148,15 @@ async fn failure_on_port_80_says_to_listen_on_port() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn redis_saves_its_data_when_it_stops() -> Result<()> {
     let server = Server::new().await?;
-    let layer = programs("/usr/bin/redis-check-rdb /usr/sbin/gosu")?
+    let layer = layer_with_programs("/usr/bin/redis-check-rdb /usr/sbin/gosu")?
         .link("usr/bin/redis-server", "redis-check-rdb")
-        .owner(APP)
+        .owner(APP_UID)
         .folder("data", 0o755);
     let script =
         "cd /data; chown -R app .; exec gosu app \"$@\" --bind $ADDRESS --port $PORT --protected-mode no";
     let config =
         json!({ "Cmd": ["redis-server"], "Volumes": { "/data": {} }, "ExposedPorts": { "6379/tcp": {} } });
-    server.run(&server.push(layer, script, config, &["/data"])?).await?;
+    server.run(&server.push_command(layer, script, config, &["/data"])?).await?;
     let client = format!("redis-cli -h {} -p {SERVICE_PORT}", server.address);
     sh(&format!("{client} set key kept"))?;
     server.run("restart --wait").await?;
@@ -167,7 +174,8 @@ async fn postgresql_creates_its_database_once() -> Result<()> {
         "{home}/bin/postgres {home}/bin/initdb {home}/lib/plpgsql.so {home}/lib/dict_snowball.so \
          /usr/share/postgresql/{version} /usr/share/zoneinfo/UTC /usr/sbin/gosu"
     );
-    let layer = programs(&files)?.owner(APP).folder("run/postgresql", 0o3777).folder(DATA, 0o1777);
+    let layer =
+        layer_with_programs(&files)?.owner(APP_UID).folder("run/postgresql", 0o3777).folder(DATA, 0o1777);
     let script = format!(
         "export PGDATA={DATA} PATH={home}/bin:$PATH
         chown -R app $PGDATA; chmod 700 $PGDATA
@@ -177,9 +185,9 @@ async fn postgresql_creates_its_database_once() -> Result<()> {
     let config = json!({
         "Cmd": ["postgres"], "StopSignal": "SIGINT", "Volumes": { DATA: {} }, "ExposedPorts": { "5432/tcp": {} },
     });
-    server.run(&server.push(layer, &script, config, &[DATA])?).await?;
+    server.run(&server.push_command(layer, &script, config, &[DATA])?).await?;
     let client = format!("psql -At postgresql://app@{}:{SERVICE_PORT}/postgres -c", server.address);
-    // It refuses queries for a moment after it has opened its port.
+    // PostgreSQL refuses queries for a moment after it has opened its port.
     let is_ready = async || sh(&format!("{client} 'SELECT 1'")).ok();
     poll_until("PostgreSQL accepts queries", is_ready).await?;
     sh(&format!("{client} 'CREATE TABLE orders AS SELECT 7'"))?;

@@ -7,7 +7,7 @@ use ociimage::fake::{EntryType, Layer};
 use serde_json::json;
 use tests::{AgentCommand, TestFleet, poll_until, run_ok};
 
-use crate::fixture::{HEADLESS, completed, deploy, image, inside, sh, start};
+use crate::fixture::{HEADLESS, completed_release, deploy, image, run_in_image, sh, start};
 
 fn unusual_layers(outside: &str) -> [Vec<u8>; 2] {
     let lower = Layer::default()
@@ -38,9 +38,9 @@ fn unusual_layers(outside: &str) -> [Vec<u8>; 2] {
     [lower.finish(), upper.finish()]
 }
 
-/// One line for each entry and for each file's hash. Ids count from `first_id`.
+/// Lists the tree at `root`: one line for each entry and for each file's hash. Owner ids are relative to `first_id`.
 fn describe(root: &str, first_id: &str) -> Result<String> {
-    // runc adds the mount points, and a device is left out on purpose.
+    // Skip the expected differences from umoci: runc adds mount points, and the agent does not unpack device files.
     sh(&format!(
         "cd {root}; find . -mindepth 1 -regextype egrep -regex './(dev|proc|sys|run|etc/(hosts|hostname|resolv.conf)|t/device)' -prune \
          -o -path ./tmp -o -type d -printf '%U %G %y %m %p\\n' -o -printf '%U %G %y %m %s %T@ %p %l\\n' \
@@ -58,7 +58,7 @@ async fn unpacked_tree_matches_umoci() -> Result<()> {
     image.write_layout(&fixture.dir().join("layout"));
     run_ok(&fixture, &[0], &format!("push {dir}/layout --wait")).await?;
     sh(&format!("umoci unpack --image {dir}/layout:latest {dir}/bundle"))?;
-    let root = format!("{state}/images/web/releases/{}", completed(&fixture).await?);
+    let root = format!("{state}/images/web/releases/{}", completed_release(&fixture).await?);
     let ours = describe(&root, sh(&format!("cat {state}/images/web/first-id"))?.trim())?;
     let theirs = describe(&format!("{dir}/bundle/rootfs"), "0")?;
     let only_in = |one: &str, other: &str| {
@@ -76,7 +76,7 @@ async fn unpacked_tree_matches_umoci() -> Result<()> {
             && !fixture.dir().join("escaped").exists()
     );
     let inodes =
-        inside(&fixture, "ls /t/device 2> /dev/null; stat -c %i /t/original /t/second | uniq | wc -l")
+        run_in_image(&fixture, "ls /t/device 2> /dev/null; stat -c %i /t/original /t/second | uniq | wc -l")
             .await?;
     assert_eq!(inodes, "1\n");
     Ok(())
@@ -99,13 +99,13 @@ async fn releases_share_layers_and_unused_ones_are_removed() -> Result<()> {
     assert_eq!(inodes.len(), 1);
     let count = |folder: &str| fs::read_dir(state.join(folder)).map_or(0, Iterator::count);
     let counts = || ["images/web/releases", "images/web/layers"].map(count);
-    // The last collection also kept the release that was then the rollback's target.
+    // `keep_releases` is 2, and the last garbage collection also kept the rollback target of that time.
     poll_until("three releases and four layers remain", async || (counts() == [3, 4]).then_some(())).await?;
 
     // An unpacked release that is lost is unpacked again.
     run_ok(&fixture, &[0], "stop web --reason test --yes --wait").await?;
     fs::remove_dir_all(state.join("images/web/releases"))?;
     run_ok(&fixture, &[0], "start web --wait").await?;
-    assert_eq!(inside(&fixture, "cat name").await?, "five");
+    assert_eq!(run_in_image(&fixture, "cat name").await?, "five");
     Ok(())
 }

@@ -46,9 +46,9 @@ impl Browser {
             Some(format!("http://127.0.0.1:{port}/session"))
         })
         .await?;
-        let wanted =
+        let capabilities =
             json!({ "goog:chromeOptions": { "args": FLAGS }, "goog:loggingPrefs": { "browser": "SEVERE" } });
-        let session = browser.call("", json!({ "capabilities": { "alwaysMatch": wanted } })).await?;
+        let session = browser.call("", json!({ "capabilities": { "alwaysMatch": capabilities } })).await?;
         browser.session += &format!("/{}", session["sessionId"].as_str().context("missing session id")?);
         browser.visit(url).await?;
         Ok(browser)
@@ -80,16 +80,16 @@ impl Browser {
         self.call("/execute/sync", json!({ "script": script, "args": [] })).await
     }
 
-    pub(crate) async fn until(&self, condition: &str) -> Result<()> {
-        let met =
+    pub(crate) async fn wait_until(&self, condition: &str) -> Result<()> {
+        let result =
             poll_until(condition, async || self.eval(condition).await.ok().filter(|it| *it == true)).await;
         let text = self.eval("document.body.innerText").await?;
-        met.map(drop).with_context(|| format!("the page shows: {}", text.as_str().unwrap_or_default()))
+        result.map(drop).with_context(|| format!("the page shows: {}", text.as_str().unwrap_or_default()))
     }
 
     /// Waits until an element is visible and has the text.
     pub(crate) async fn wait_for_text(&self, selector: &str, text: &str) -> Result<()> {
-        self.until(&format!(
+        self.wait_until(&format!(
             "$$({selector:?}).some(it => it.checkVisibility() && it.innerText.includes({text:?}))"
         ))
         .await
@@ -109,9 +109,9 @@ impl Browser {
         Ok(serde_json::from_value(self.eval("navigator.clipboard.readText()").await?)?)
     }
 
-    /// Checks for script errors and policy violations, and that the page fits at phone width and in both themes.
+    /// Checks for script errors and CSP violations, and that the page fits at phone width and in both themes.
     /// Saves screenshots if `UI_SCREENSHOTS` names a directory.
-    pub(crate) async fn inspect(&self, name: &str) -> Result<()> {
+    pub(crate) async fn assert_renders(&self, name: &str) -> Result<()> {
         let log = self.call("/se/log", json!({ "type": "browser" })).await?;
         ensure!(log.as_array().context("missing log")?.iter().all(|it| it["source"] == "network"), "{log}");
         for (variant, width, theme) in
@@ -133,7 +133,7 @@ impl Browser {
         Ok(())
     }
 
-    /// Saves the HTML beside the picture, for work on the stylesheet.
+    /// Saves a screenshot to `file`. Also saves the page's HTML next to it, which helps when editing the stylesheet.
     async fn save(&self, file: &Path, width: u32) -> Result<()> {
         let height = self.eval("$('html').scrollHeight").await?;
         let clip = json!({ "x": 0, "y": 0, "width": width, "height": height, "scale": 1 });

@@ -48,7 +48,7 @@ async fn start_host(nix: &TestNix) -> Result<TestFleet> {
     config.replace("probe = { kind = \"http\", path = \"/healthz\" }\n", "")?;
     config.replace("DEMO_BIND", "BIND")?;
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL)).await?;
     wait_for_output(&fixture, "status", "worker").await?;
 
@@ -70,25 +70,25 @@ async fn rpc(fixture: &TestFleet, service: &str, expression: &str) -> Result<Str
 }
 
 /// The addresses on which a process listens for TCP connections.
-fn listening(pid: &str) -> Result<Vec<SocketAddr>> {
+fn listen_addresses(pid: &str) -> Result<Vec<SocketAddr>> {
     let sockets = String::from_utf8(Command::new("ss").args(["-Hltnp"]).output()?.stdout)?;
     let own = sockets.lines().filter(|line| line.contains(&format!("pid={pid},")));
     own.map(|line| Ok(line.split_whitespace().nth(3).context("missing address")?.parse()?)).collect()
 }
 
-async fn finishes_a_request_after_sigterm(fixture: &TestFleet) -> Result<()> {
+async fn assert_finishes_request_after_sigterm(fixture: &TestFleet) -> Result<()> {
     let port = rpc(fixture, "web", "Application.get_env(:shop,:port)").await?.parse()?;
     let address = SocketAddr::new(fixture.fleet.agents[0].address.ip(), port);
     let pid = Pid::from_raw(rpc(fixture, "web", "System.pid()").await?.parse()?).context("missing pid")?;
-    let mut open = TcpStream::connect(address).await?;
-    open.write_all(b"POST / HTTP/1.1\r\ncontent-length: 2\r\n\r\na").await?;
-    // Connections are accepted in order, so the open one has been accepted once this is answered.
+    let mut in_flight = TcpStream::connect(address).await?;
+    in_flight.write_all(b"POST / HTTP/1.1\r\ncontent-length: 2\r\n\r\na").await?;
+    // Connections are accepted in order, so a response to this request proves that `in_flight` has been accepted.
     http(address, "GET /").await?;
     signal(pid, Signal::TERM)?;
     poll_until("the port is closed", async || TcpStream::connect(address).await.err()).await?;
-    open.write_all(b"b").await?;
+    in_flight.write_all(b"b").await?;
     let mut response = String::new();
-    open.read_to_string(&mut response).await?;
+    in_flight.read_to_string(&mut response).await?;
     ensure!(response.starts_with("HTTP/1.1 200"), "{response}");
     Ok(())
 }
@@ -102,23 +102,27 @@ async fn elixir_example_fails_no_request() -> Result<()> {
     let broken = build(&nix, "1.0.2", &["--arg", "broken", "true"]);
     let fixture = start_host(&nix).await?;
     let balancer = fixture.balancer.as_ref().context("missing balancer")?;
-    let front = balancer.data_address();
+    let balancer_address = balancer.data_address();
 
     run_ok(&fixture, &[0], &format!("push {plain} --wait")).await?;
-    assert_eq!(http(front, "GET /").await?.1, "shop 1.0.0 secret=present\n");
+    assert_eq!(http(balancer_address, "GET /").await?.1, "shop 1.0.0 secret=present\n");
 
-    let options =
-        LoadOptions { long_workers: 0, upload_workers: 0, think: THINK_TIME, ..LoadOptions::new(front) };
+    let options = LoadOptions {
+        long_workers: 0,
+        upload_workers: 0,
+        think_time: THINK_TIME,
+        ..LoadOptions::new(balancer_address)
+    };
     let load = Load::start_for_test(options);
     let pushed = run_ok(&fixture, &[0], &format!("push {good} --wait")).await?;
-    // The test's host has a port of its own.
+    // The test host's configuration overrides the release's port, which causes the only expected warning.
     let is_expected = |line: &str| line.contains("h1 overrides the release's settings of web: port.");
     assert!(pushed.lines().filter(|line| line.contains("warning")).all(is_expected), "{pushed}");
     let serving = balancer.targets(SERVICE).into_iter().filter(|it| it.state == TargetState::InService);
     assert_eq!(serving.filter(|it| it.address.port() >= BESIDE_PORT).count(), 2);
     assert_eq!(run_ok(&fixture, &[0], "run --service web -- cat tmp/migrated").await?.trim(), "1.0.1");
 
-    // The same release runs on both sides, and shares its writable folder.
+    // During a blue-green restart, the same release runs on both ports, and both copies share its writable folder.
     run_ok(&fixture, &[0], "restart --service web --wait").await?;
     let port = SERVICE_PORT.to_string();
     let is_new =
@@ -126,7 +130,7 @@ async fn elixir_example_fails_no_request() -> Result<()> {
     poll_until("rpc reaches the new process", is_new).await?;
 
     expect_exit(&fixture, &[], 0, &format!("push {broken} --wait"), (1, "503")).await?;
-    assert_eq!(http(front, "GET /").await?.1, "shop 1.0.1 secret=present\n");
+    assert_eq!(http(balancer_address, "GET /").await?.1, "shop 1.0.1 secret=present\n");
     let totals = load.stop().await;
     assert!(totals.requests > 0 && totals.failed == 0, "{totals:?}");
 
@@ -135,14 +139,14 @@ async fn elixir_example_fails_no_request() -> Result<()> {
         assert_eq!(rpc(&fixture, service, "Shop.version()").await?, "1.0.1");
         assert_eq!(rpc(&fixture, service, ":file.native_name_encoding()").await?, "utf8");
         assert_eq!(rpc(&fixture, service, "Node.get_cookie()").await?.len(), 48, "the cookie is not random");
-        let addresses = listening(&rpc(&fixture, service, "System.pid()").await?)?;
+        let addresses = listen_addresses(&rpc(&fixture, service, "System.pid()").await?)?;
         assert!(
             addresses.len() == sockets && addresses.iter().all(|it| it.ip().is_loopback()),
             "{addresses:?}"
         );
     }
     assert!(!fs::exists(format!("{good}/tmp"))?, "the release wrote into the store");
-    finishes_a_request_after_sigterm(&fixture).await
+    assert_finishes_request_after_sigterm(&fixture).await
 }
 
 #[test]

@@ -16,7 +16,7 @@ use anyhow::{Context, Result, ensure};
 use api::v1;
 use demo::{fleet::Programs, reaper};
 use test_nix::{Recipe, TestNix};
-use tests::{TestFleet, WAIT_TIMEOUT, exit_of, next_of, policy, web, with_own_mounts};
+use tests::{TestFleet, WAIT_TIMEOUT, exit_code_of, next_step_of, policy, web, with_own_mounts};
 
 /// On drop, kills the processes that run from this Nix store, which the fleet fixture does not know about.
 /// Create it before the fixture, so that agents and keepers are stopped first.
@@ -35,13 +35,13 @@ impl Drop for NixGuard {
     }
 }
 
-/// A fleet whose agents take store paths from the cache of this Nix.
-async fn formed(nix: &TestNix, hosts: usize) -> Result<TestFleet> {
-    formed_with(nix, hosts, &nix.cache()).await
+/// Starts a fleet whose agents fetch store paths from the binary cache of `nix`.
+async fn start_fleet(nix: &TestNix, hosts: usize) -> Result<TestFleet> {
+    start_fleet_with_cache(nix, hosts, &nix.cache()).await
 }
 
-/// Like [`formed`], with another cache.
-async fn formed_with(nix: &TestNix, hosts: usize, cache: &str) -> Result<TestFleet> {
+/// Like [`start_fleet`], with another binary cache.
+async fn start_fleet_with_cache(nix: &TestNix, hosts: usize, cache: &str) -> Result<TestFleet> {
     let mut fixture = TestFleet::new(hosts).await?;
     for agent in &fixture.fleet.agents {
         let text = fs::read_to_string(&agent.config)?;
@@ -56,11 +56,11 @@ async fn formed_with(nix: &TestNix, hosts: usize, cache: &str) -> Result<TestFle
         fs::write(&agent.config, changed)?;
     }
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     Ok(fixture)
 }
 
-/// A release of the demo's service.
+/// A release of the demo service. Its migration appends a line to the file `runs`.
 fn recipe(runs: &std::path::Path) -> Result<Recipe> {
     let service = Programs::find()?.service;
     Ok(Recipe {
@@ -73,17 +73,17 @@ fn recipe(runs: &std::path::Path) -> Result<Recipe> {
 #[tokio::test(flavor = "multi_thread")]
 async fn store_path_is_fetched_pinned_migrated_and_served() -> Result<()> {
     let nix = NixGuard(TestNix::new());
-    let mut fixture = formed(&nix, 2).await?;
+    let mut fixture = start_fleet(&nix, 2).await?;
     let runs = nix.path("runs");
-    let first = nix.offer(&recipe(&runs)?);
+    let first = nix.build_into_cache(&recipe(&runs)?);
     let push = fixture.push(&first, policy()).await?;
     let release = push.release.clone().context("missing release")?;
     ensure!(first.ends_with(&release.id) && release.migrates, "{release:?} does not match {first}");
-    let ended = fixture.watch(&push).ended().await?;
+    let ended = fixture.watch(&push).wait_for_end().await?;
     assert_eq!(ended.exit_code, 0, "{ended:#?}");
     assert_eq!(fs::read_to_string(&runs)?, "run\n", "the migration should run once");
-    fixture.all_on(&release.id).await?;
-    let served: BTreeSet<String> = fixture.answers().await?.into_iter().collect();
+    fixture.wait_until_all_serve(&release.id).await?;
+    let served: BTreeSet<String> = fixture.served_releases().await?.into_iter().collect();
     assert_eq!(served, BTreeSet::from([release.id.clone()]));
     let roots = nix.run("nix-store", &["--query", "--roots", &first]);
     for agent in &fixture.fleet.agents {
@@ -100,10 +100,10 @@ async fn store_path_is_fetched_pinned_migrated_and_served() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn push_accepts_result_links_and_build_json() -> Result<()> {
     let nix = NixGuard(TestNix::new());
-    let mut fixture = formed(&nix, 1).await?;
+    let mut fixture = start_fleet(&nix, 1).await?;
     let runs = nix.path("runs");
-    let first = nix.offer(&recipe(&runs)?);
-    let second = nix.offer(&recipe(&runs)?);
+    let first = nix.build_into_cache(&recipe(&runs)?);
+    let second = nix.build_into_cache(&recipe(&runs)?);
     let policy = nix.path("policy.toml");
     fs::write(&policy, "soak = \"200ms\"\n")?;
     let link = nix.path("result");
@@ -113,7 +113,7 @@ async fn push_accepts_result_links_and_build_json() -> Result<()> {
     push.args(["--git-rev", "1a2b3c4", "--ci-run", "https://ci.example.com/77", "--author", "ann"]);
     let output = push.output().await?;
     assert_eq!(output.status.code(), Some(0), "{}", String::from_utf8_lossy(&output.stderr));
-    fixture.all_on(first.rsplit('/').next().context("missing name")?).await?;
+    fixture.wait_until_all_serve(first.rsplit('/').next().context("missing name")?).await?;
 
     let built = format!(r#"[{{"drvPath":"/nix/store/x.drv","outputs":{{"out":"{second}"}}}}]"#);
     let json = nix.path("built.json");
@@ -122,7 +122,7 @@ async fn push_accepts_result_links_and_build_json() -> Result<()> {
     push.args(["push", "-", "--service", "web", "--wait"]).stdin(fs::File::open(&json)?);
     let output = push.output().await?;
     assert_eq!(output.status.code(), Some(0), "{}", String::from_utf8_lossy(&output.stderr));
-    fixture.all_on(second.rsplit('/').next().context("missing name")?).await?;
+    fixture.wait_until_all_serve(second.rsplit('/').next().context("missing name")?).await?;
 
     let git_rev = |provenance: &v1::Provenance| provenance.git_rev.clone();
     let history = fixture.history_at(0).await?;
@@ -139,16 +139,16 @@ async fn push_accepts_result_links_and_build_json() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn unfetchable_source_is_rejected_at_push() -> Result<()> {
     let nix = NixGuard(TestNix::new());
-    let fixture = formed(&nix, 1).await?;
-    let none = format!("{}/00000000000000000000000000000000-none", nix.store_dir().display());
+    let fixture = start_fleet(&nix, 1).await?;
+    let missing_path = format!("{}/00000000000000000000000000000000-none", nix.store_dir().display());
     for (source, expected, next) in [
         ("/srv/web", "is not a store path", "./result"),
-        (none.as_str(), "is not in any cache that this host uses (file:///", "nix copy --to"),
+        (missing_path.as_str(), "is not in any cache that this host uses (file:///", "nix copy --to"),
     ] {
         let refused = fixture.push_at(0, source, None).await?.expect_err("the push should be refused");
-        assert_eq!(exit_of(&refused), Some(5), "{refused:?}");
+        assert_eq!(exit_code_of(&refused), Some(5), "{refused:?}");
         assert!(refused.message().contains(expected), "{refused:?}");
-        assert!(next_of(&refused).is_some_and(|text| text.contains(next)), "{refused:?}");
+        assert!(next_step_of(&refused).is_some_and(|text| text.contains(next)), "{refused:?}");
     }
     Ok(())
 }
@@ -158,8 +158,8 @@ async fn status_shows_staging_progress() -> Result<()> {
     let nix = NixGuard(TestNix::new());
     let folder = nix.path("cache");
     let cache = caches::start(caches::Behaviour::Slow { folder, step: 100_000 });
-    let mut fixture = formed_with(&nix, 1, &cache).await?;
-    let path = nix.offer(&Recipe { pad: 16, ..recipe(&nix.path("runs"))? });
+    let mut fixture = start_fleet_with_cache(&nix, 1, &cache).await?;
+    let path = nix.build_into_cache(&Recipe { pad: 16, ..recipe(&nix.path("runs"))? });
     let push = fixture.push(&path, policy()).await?;
     let release = push.release.clone().context("missing release")?.id;
     let progress =
@@ -172,13 +172,13 @@ async fn status_shows_staging_progress() -> Result<()> {
     let has_advanced = |status: &v1::StatusResponse| {
         progress(status).is_some_and(|staging| staging.bytes_done > first.bytes_done)
     };
-    let further = fixture.fleet.wait_for("staging advances", WAIT_TIMEOUT, has_advanced).await?;
+    let later_status = fixture.fleet.wait_for("staging advances", WAIT_TIMEOUT, has_advanced).await?;
     let text = tokio::process::Command::from(fixture.fleet.cli()).arg("status").output().await?;
     let text = String::from_utf8_lossy(&text.stdout).into_owned();
-    ensure!(text.contains("staging 0 of 1 paths, "), "{text}\n{further:?}");
-    let ended = fixture.watch(&push).ended().await?;
+    ensure!(text.contains("staging 0 of 1 paths, "), "{text}\n{later_status:?}");
+    let ended = fixture.watch(&push).wait_for_end().await?;
     assert_eq!(ended.exit_code, 0, "{ended:#?}");
-    let status = fixture.all_on(&release).await?;
+    let status = fixture.wait_until_all_serve(&release).await?;
     assert_eq!(progress(&status), None, "staging should be finished");
     Ok(())
 }
@@ -203,8 +203,8 @@ async fn full_disk_holds_staging_until_space_is_freed() -> Result<()> {
         fs::create_dir_all(nix.store_dir())?;
         let folder = nix.path("cache");
         let cache = caches::start(caches::Behaviour::Slow { folder, step: 100_000 });
-        let mut fixture = formed_with(&nix, 1, &cache).await?;
-        let path = nix.offer(&Recipe { pad: 16, ..recipe(&nix.path("runs"))? });
+        let mut fixture = start_fleet_with_cache(&nix, 1, &cache).await?;
+        let path = nix.build_into_cache(&Recipe { pad: 16, ..recipe(&nix.path("runs"))? });
         let push = fixture.push(&path, policy()).await?;
         let begun = |status: &v1::StatusResponse| {
             web(status)
@@ -215,15 +215,19 @@ async fn full_disk_holds_staging_until_space_is_freed() -> Result<()> {
         let filler = disk.join("filler");
         fill(&filler)?;
         let reports = |status: &v1::StatusResponse, expected: &str| {
-            let trouble = web(status).and_then(|web| web.hosts.first()?.stage_trouble.clone());
-            trouble.is_some_and(|trouble| trouble.contains(expected))
+            let error = web(status).and_then(|web| web.hosts.first()?.stage_trouble.clone());
+            error.is_some_and(|error| error.contains(expected))
         };
-        let full = |status: &v1::StatusResponse| reports(status, "ran out of space during the fetch");
-        fixture.fleet.wait_for("the host reports a full disk", WAIT_TIMEOUT, full).await?;
-        let needs = |status: &v1::StatusResponse| reports(status, "of free space");
-        fixture.fleet.wait_for("the retry reports the space it needs", WAIT_TIMEOUT, needs).await?;
+        let reports_full_disk =
+            |status: &v1::StatusResponse| reports(status, "ran out of space during the fetch");
+        fixture.fleet.wait_for("the host reports a full disk", WAIT_TIMEOUT, reports_full_disk).await?;
+        let reports_needed_space = |status: &v1::StatusResponse| reports(status, "of free space");
+        fixture
+            .fleet
+            .wait_for("the retry reports the space it needs", WAIT_TIMEOUT, reports_needed_space)
+            .await?;
         fs::remove_file(&filler)?;
-        let ended = fixture.watch(&push).ended().await?;
+        let ended = fixture.watch(&push).wait_for_end().await?;
         assert_eq!(ended.exit_code, 0, "{ended:#?}");
         Ok(())
     })
@@ -233,7 +237,7 @@ async fn full_disk_holds_staging_until_space_is_freed() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn store_paths_share_their_assets() -> Result<()> {
     let nix = NixGuard(TestNix::new());
-    let fixture = formed(&nix, 1).await?;
+    let fixture = start_fleet(&nix, 1).await?;
     tests::wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL))
         .await?;
     let mut folders = Vec::new();
@@ -242,9 +246,9 @@ async fn store_paths_share_their_assets() -> Result<()> {
             "mkdir $out/assets; echo {name} > $out/assets/{name}.js\n\
              echo 'version = 1\nservice.web.assets = \"assets\"' > $out/deployinator.toml"
         );
-        let path = nix.offer(&Recipe { script, ..recipe(&nix.path("runs"))? });
+        let path = nix.build_into_cache(&Recipe { script, ..recipe(&nix.path("runs"))? });
         let push = fixture.push(&path, policy()).await?;
-        assert_eq!(fixture.watch(&push).ended().await?.exit_code, 0);
+        assert_eq!(fixture.watch(&push).wait_for_end().await?.exit_code, 0);
         folders.push(fixture.fleet.agents[0].state.join("current/web/assets").canonicalize()?);
     }
     assert_eq!(fs::read_to_string(folders[0].join("two.js"))?, "two\n");
@@ -255,14 +259,14 @@ async fn store_paths_share_their_assets() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn job_runs_from_store_path() -> Result<()> {
     let nix = NixGuard(TestNix::new());
-    let fixture = formed(&nix, 1).await?;
+    let fixture = start_fleet(&nix, 1).await?;
     tests::wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL))
         .await?;
     let manifest =
         "version = 1\n[service.web]\n[job.report]\ncommand = [\"cat\", \"text\"]\nschedule = \"0 0 29 2 *\"";
     let script = format!("echo from the store > $out/text; echo '{manifest}' > $out/deployinator.toml");
-    let path = nix.offer(&Recipe { script, ..recipe(&nix.path("runs"))? });
+    let path = nix.build_into_cache(&Recipe { script, ..recipe(&nix.path("runs"))? });
     let push = fixture.push(&path, policy()).await?;
-    assert_eq!(fixture.watch(&push).ended().await?.exit_code, 0);
+    assert_eq!(fixture.watch(&push).wait_for_end().await?.exit_code, 0);
     tests::expect_exit(&fixture, &[], 0, "run --job report", (0, "from the store")).await.map(drop)
 }

@@ -14,10 +14,10 @@ use anyhow::{Context, Result, ensure};
 use demo::fleet::Programs;
 use serde_json::{Value, json};
 
-use crate::test_nix::{TestNix, text};
+use crate::test_nix::{TestNix, path_str};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
-const FILE: &str = "environment.etc.\"deployinator/10-nixos.toml\".source";
+const CONFIG_ATTR: &str = "environment.etc.\"deployinator/10-nixos.toml\".source";
 
 /// A host's module. `settings` goes into `services.deployinator.settings`, and `extra` at the top level.
 fn host(settings: &str, extra: &str) -> String {
@@ -62,24 +62,24 @@ impl NixosFixture {
         Ok(Self { nix, libraries })
     }
 
-    fn run(&self, program: &str, library: &str, module: &str, more: &[&str]) -> Output {
-        self.run_on("host.nix", program, library, module, more)
+    fn run(&self, program: &str, library: &str, module: &str, extra_args: &[&str]) -> Output {
+        self.run_on("host.nix", program, library, module, extra_args)
     }
 
     /// Runs a Nix command on a file in `nixos/tests`.
-    fn run_on(&self, file: &str, program: &str, library: &str, module: &str, more: &[&str]) -> Output {
+    fn run_on(&self, file: &str, program: &str, library: &str, module: &str, extra_args: &[&str]) -> Output {
         let host = format!("{ROOT}/nixos/tests/{file}");
         let library = format!("import {library}");
         let programs = self.nix.path("programs");
         let mut args = vec![host.as_str(), "--arg", "lib", &library, "--arg", "module", module];
-        args.extend(["--argstr", "programs", text(&programs), "--option", "sandbox", "false"]);
+        args.extend(["--argstr", "programs", path_str(&programs), "--option", "sandbox", "false"]);
         args.extend(["--option", "build-users-group", "", "--option", "substituters", ""]);
-        args.extend(more);
+        args.extend(extra_args);
         self.nix.try_run(program, &args)
     }
 
     /// Evaluates an attribute of the host's configuration. All libraries must give the same value.
-    fn evaluated(&self, module: &str, attribute: &str) -> Result<Value> {
+    fn eval(&self, module: &str, attribute: &str) -> Result<Value> {
         let mut found = None;
         for library in &self.libraries {
             let args = ["--eval", "--strict", "--json", "--read-write-mode", "-A", attribute];
@@ -95,7 +95,7 @@ impl NixosFixture {
     }
 
     /// Builds an attribute of the host's configuration, and returns its store path.
-    fn built(&self, module: &str, attribute: &str) -> Result<String> {
+    fn build(&self, module: &str, attribute: &str) -> Result<String> {
         let library = &self.libraries[0];
         let output = self.run("nix-build", library, module, &["--no-out-link", "-A", attribute]);
         Ok(stdout_of(output)?.trim().to_owned())
@@ -107,14 +107,14 @@ impl NixosFixture {
         Ok(stdout_of(built)?.trim().to_owned())
     }
 
-    /// Checks that the configuration file does not build with any library, and that the error has these words.
+    /// Checks that the configuration file fails to build with every library, and that the error has all of `expected`.
     fn assert_refused(&self, module: &str, expected: &[&str]) -> Result<()> {
         for library in &self.libraries {
-            let output = self.run("nix-build", library, module, &["--no-out-link", "-A", FILE]);
+            let output = self.run("nix-build", library, module, &["--no-out-link", "-A", CONFIG_ATTR]);
             let stderr = String::from_utf8_lossy(&output.stderr);
             ensure!(!output.status.success(), "{library} accepted {module}");
-            for words in expected {
-                ensure!(stderr.contains(words), "{library}: {words:?} is not in {stderr}");
+            for needle in expected {
+                ensure!(stderr.contains(needle), "{library}: {needle:?} is not in {stderr}");
             }
         }
         Ok(())
@@ -140,17 +140,17 @@ fn stdout_of(output: Output) -> Result<String> {
 fn module_writes_valid_config_and_uses_packaged_units() -> Result<()> {
     let fixture = NixosFixture::new()?;
     let module = host(&[LISTEN, STORE, WEB].concat(), "services.deployinator.openFirewall = true;");
-    let file = fixture.built(&module, FILE)?;
+    let file = fixture.build(&module, CONFIG_ATTR)?;
     let written = fs::read_to_string(&file)?;
     for expected in [r#""TZDIR" = "/zones""#, r#""LANG" = "C""#, r#""listen" = "127.0.0.1:7100""#] {
         ensure!(written.contains(expected), "{expected} is not in {written}");
     }
     ensure!(!written.contains("PATH"), "this would replace an image's PATH: {written}");
-    assert_eq!(fixture.evaluated(&module, "networking.firewall.allowedTCPPorts")?, json!([7100]));
+    assert_eq!(fixture.eval(&module, "networking.firewall.allowedTCPPorts")?, json!([7100]));
 
-    let programs = text(&fixture.nix.path("programs")).to_owned();
-    assert_eq!(fixture.evaluated(&module, "systemd.packages")?, json!([programs]));
-    let units = fixture.evaluated(&module, "systemd.services")?;
+    let programs = path_str(&fixture.nix.path("programs")).to_owned();
+    assert_eq!(fixture.eval(&module, "systemd.packages")?, json!([programs]));
+    let units = fixture.eval(&module, "systemd.services")?;
     let agent = &units["deployinatord"];
     assert_eq!(agent["wantedBy"], json!(["multi-user.target"]));
     let path = agent["path"].as_array().context("missing packages")?;
@@ -159,12 +159,12 @@ fn module_writes_valid_config_and_uses_packaged_units() -> Result<()> {
     assert_eq!(names, ["programs", "nix", "openssh", "nftables"]);
     assert_eq!(agent["restartTriggers"], json!([file]), "a configuration change should restart the agent");
     assert_eq!(agent["stopIfChanged"], false);
-    let holder = &units["deployinator-services"];
+    let services_unit = &units["deployinator-services"];
     assert_eq!(
-        (&holder["restartIfChanged"], &holder["unitConfig"]["X-StopOnRemoval"]),
+        (&services_unit["restartIfChanged"], &services_unit["unitConfig"]["X-StopOnRemoval"]),
         (&json!(false), &json!(false))
     );
-    for unit in [agent, holder] {
+    for unit in [agent, services_unit] {
         assert_eq!(unit["serviceConfig"], json!({}), "service settings belong in packaging/systemd");
     }
     Ok(())
@@ -176,7 +176,7 @@ fn extra_packages_reach_the_agent_and_the_services() -> Result<()> {
     let host = host(WEB, "services.deployinator.extraPackages = [ pkgs.runc ];");
     let module = format!("{{ pkgs, ... }}: {host}");
     for list in ["systemd.services.deployinatord.path", "environment.systemPackages"] {
-        let packages = fixture.evaluated(&module, list)?.to_string();
+        let packages = fixture.eval(&module, list)?.to_string();
         assert!(packages.contains("-runc\""), "{list}: {packages}");
     }
     Ok(())
@@ -185,15 +185,16 @@ fn extra_packages_reach_the_agent_and_the_services() -> Result<()> {
 #[test]
 fn terraform_example_has_aws_support_and_accounts() -> Result<()> {
     let mut fixture = NixosFixture::new()?;
-    // Only the fake library lists the sources in place of copying them.
+    // Use only the fake nixpkgs library. It lists the package's sources, whereas the real one would copy them.
     fixture.libraries.truncate(1);
     fs::create_dir(fixture.nix.path("virtualisation"))?;
     fs::write(fixture.nix.path("virtualisation/amazon-image.nix"), "{ }")?;
     let module = format!(
         r#"{{ pkgs, ... }}: import {ROOT}/terraform/examples/nixos/system/configuration.nix {{ inherit pkgs; modulesPath = "{}"; }}"#,
-        text(&fixture.nix.path(""))
+        path_str(&fixture.nix.path(""))
     );
-    let features = fixture.evaluated(&module, "services.deployinator.package.made.buildFeatures")?;
+    // In the fake nixpkgs, a package's attribute `made` has the arguments that it passes to `buildRustPackage`.
+    let features = fixture.eval(&module, "services.deployinator.package.made.buildFeatures")?;
     assert_eq!(features, json!(["agent/aws", "cli/aws"]));
     let accounts = fs::read_to_string(format!("{}/etc/sysusers.d/nixos.conf", fixture.system(&module)?))?;
     assert_eq!(accounts, "u web\nu worker\n");
@@ -203,9 +204,9 @@ fn terraform_example_has_aws_support_and_accounts() -> Result<()> {
 #[test]
 fn package_installs_units_and_its_sources_exist() -> Result<()> {
     let mut fixture = NixosFixture::new()?;
-    // Only the fake library lists the sources in place of copying them.
+    // Use only the fake nixpkgs library. It lists the package's sources, whereas the real one would copy them.
     fixture.libraries.truncate(1);
-    let package = fixture.evaluated(&host(WEB, ""), "services.deployinator.package.made")?;
+    let package = fixture.eval(&host(WEB, ""), "services.deployinator.package.made")?;
     let out = fixture.nix.path("out");
     let mut install = std::process::Command::new("sh");
     install
@@ -232,30 +233,30 @@ fn package_installs_units_and_its_sources_exist() -> Result<()> {
 }
 
 /// Runs `deployinatord check` on a host's configuration, with and without an additional file.
-fn checked(fixture: &NixosFixture, module: &str, name: &str, other: &str) -> Result<[Output; 2]> {
+fn check_config(fixture: &NixosFixture, module: &str, name: &str, contents: &str) -> Result<[Output; 2]> {
     let folder = fixture.nix.path("etc/deployinator");
     fs::create_dir_all(&folder)?;
     fs::copy(
-        fixture.evaluated(module, FILE)?.as_str().context("missing path")?,
+        fixture.eval(module, CONFIG_ATTR)?.as_str().context("missing path")?,
         folder.join("10-nixos.toml"),
     )?;
     let agent = Programs::find()?.agent;
     let check = || std::process::Command::new(&agent).args(["check", "--config"]).arg(&folder).output();
-    let alone = check()?;
-    fs::write(folder.join(name), other)?;
-    Ok([check()?, alone])
+    let without_file = check()?;
+    fs::write(folder.join(name), contents)?;
+    Ok([check()?, without_file])
 }
 
 #[test]
 fn agent_unit_waits_for_required_files() -> Result<()> {
     let fixture = NixosFixture::new()?;
     let module = host("service.web = { };", "services.deployinator.requiredFiles = [ \"20-fleet.toml\" ];");
-    let unit = fixture.evaluated(&module, "systemd.services.deployinatord.unitConfig")?;
+    let unit = fixture.eval(&module, "systemd.services.deployinatord.unitConfig")?;
     assert_eq!(unit, json!({ "ConditionPathExists": ["/etc/deployinator/20-fleet.toml"] }));
     let other = "agent.listen = \"127.0.0.1:7100\"\nstore.kind = \"directory\"\nservice.web.port = 8080\n";
-    let [both, alone] = checked(&fixture, &module, "20-fleet.toml", other)?;
-    stdout_of(both)?;
-    assert_eq!(alone.status.code(), Some(64), "the check should fail without the required file");
+    let [with_file, without_file] = check_config(&fixture, &module, "20-fleet.toml", other)?;
+    stdout_of(with_file)?;
+    assert_eq!(without_file.status.code(), Some(64), "the check should fail without the required file");
     Ok(())
 }
 
@@ -268,7 +269,7 @@ fn hosts_on_ec2_use_tls_by_default_and_need_an_admin() -> Result<()> {
             "{{ imports = [ {ROOT}/nixos ]; services.deployinator = {{ enable = true; {settings} {more} }}; }}"
         )
     };
-    let refusal = fixture.evaluated(&module(""), FILE).expect_err("an admin is required");
+    let refusal = fixture.eval(&module(""), CONFIG_ATTR).expect_err("an admin is required");
     assert!(refusal.to_string().contains("has no admin"), "{refusal}");
     for (module_args, expected) in [
         ("", r#""tls" = "aws""#),
@@ -276,11 +277,11 @@ fn hosts_on_ec2_use_tls_by_default_and_need_an_admin() -> Result<()> {
         (r#"ca = "/ca.crt";"#, r#""ca" = "/ca.crt", "tls" = "aws""#),
         (r#"tls = [ "aws" "/tls" ];"#, r#""tls" = ["aws", "/tls"]"#),
     ] {
-        // The admin may be in the other file.
+        // With `requiredFiles`, the module does not demand an admin, because a required file may declare one.
         let more =
             format!("requiredFiles = [ \"20-fleet.toml\" ]; settings.transport = {{ {module_args} }};");
         let written =
-            fs::read_to_string(fixture.evaluated(&module(&more), FILE)?.as_str().context("missing path")?)?;
+            fs::read_to_string(fixture.eval(&module(&more), CONFIG_ATTR)?.as_str().context("missing path")?)?;
         assert!(written.contains(&format!("\"transport\" = {{ {expected} }}")), "{written}");
     }
     Ok(())
@@ -300,10 +301,10 @@ fn vm_test_hosts_have_valid_configuration() -> Result<()> {
         }}"#
     );
     let caches = "store.substituters = [\"http://cache\"]\n";
-    let [both, _] = checked(&fixture, &module, "20-cache.toml", caches)?;
-    assert_eq!(stdout_of(both)?, "ok: host h1 of cluster test, at 127.0.0.1:7100\n");
-    assert_eq!(fixture.evaluated(&module, "nix.enable")?, json!(true));
-    assert_eq!(fixture.evaluated(&module, "warnings")?, json!([]));
+    let [with_file, _] = check_config(&fixture, &module, "20-cache.toml", caches)?;
+    assert_eq!(stdout_of(with_file)?, "ok: host h1 of cluster test, at 127.0.0.1:7100\n");
+    assert_eq!(fixture.eval(&module, "nix.enable")?, json!(true));
+    assert_eq!(fixture.eval(&module, "warnings")?, json!([]));
     Ok(())
 }
 
@@ -319,24 +320,24 @@ fn vm_test_signs_its_system_pushes() -> Result<()> {
 fn documented_examples_evaluate() -> Result<()> {
     let fixture = NixosFixture::new()?;
     let page = fs::read_to_string(Path::new(ROOT).join("docs/reference/nixos.md"))?;
-    let example = |with: &str| {
+    let example = |needle: &str| {
         let mut blocks = page.split("```nix\n").skip(1).filter_map(|rest| rest.split("```").next());
-        blocks.find(|block| block.contains(with)).with_context(|| format!("missing example with {with}"))
+        blocks.find(|block| block.contains(needle)).with_context(|| format!("missing example with {needle}"))
     };
     let fleet = format!("{{ imports = [ {ROOT}/nixos ({}) ]; }}", example("settings = {")?);
-    fixture.built(&fleet, FILE)?;
+    fixture.build(&fleet, CONFIG_ATTR)?;
     let flake =
         format!("deployinator = (import {ROOT}/flake.nix).outputs {{ nixpkgs.lib.genAttrs = _: _: {{ }}; }}");
     // Terraform opens ports in the security group only, so the host's firewall must not close them.
     fs::create_dir(fixture.nix.path("virtualisation"))?;
     fs::write(fixture.nix.path("virtualisation/amazon-image.nix"), "{ }")?;
-    let module_args = format!("inherit deployinator; modulesPath = \"{}\";", text(&fixture.nix.path("")));
+    let module_args = format!("inherit deployinator; modulesPath = \"{}\";", path_str(&fixture.nix.path("")));
     let for_terraform = format!("let {flake}; in ({}) {{ {module_args} }}", example("amazon-image.nix")?);
-    assert_eq!(fixture.evaluated(&for_terraform, "networking.firewall.enable")?, json!(false));
+    assert_eq!(fixture.eval(&for_terraform, "networking.firewall.enable")?, json!(false));
 
     let example = example("services.deployinator.builder")?;
     let builder = format!("let {flake}; in ({example}) {{ inherit deployinator; }}");
-    assert_eq!(fixture.evaluated(&builder, "services.github-runners.deployinator.enable")?, json!(true));
+    assert_eq!(fixture.eval(&builder, "services.github-runners.deployinator.enable")?, json!(true));
     Ok(())
 }
 
@@ -344,7 +345,7 @@ fn documented_examples_evaluate() -> Result<()> {
 fn invalid_settings_fail_the_build_with_advice() -> Result<()> {
     let fixture = NixosFixture::new()?;
     let good = [LISTEN, STORE, WEB].concat();
-    let with = |more: &str| host(&[&good, more].concat(), "");
+    let with_settings = |more: &str| host(&[&good, more].concat(), "");
     let extra = |more: &str| host(&good, more);
     let caches =
         [LISTEN, WEB, "store = { kind = \"nix\"; substituters = [ \"https://cache.example.com\" ]; };"]
@@ -360,7 +361,7 @@ fn invalid_settings_fail_the_build_with_advice() -> Result<()> {
             ["agent's port", "settings.agent.listen"],
         ),
         (
-            with("transport.tls = \"/tls\"; people.ci.role = \"deployer\";"),
+            with_settings("transport.tls = \"/tls\"; people.ci.role = \"deployer\";"),
             ["has no admin", "people.NAME.role"],
         ),
         (host(&caches, other_user), ["runs as web", "Add web to nix.settings.trusted-users"]),
@@ -373,15 +374,18 @@ fn invalid_settings_fail_the_build_with_advice() -> Result<()> {
             ["services.deployinator.settings.agent.listen'", "is not of type"],
         ),
         // Errors from the agent's own validation.
-        (with("service.api.port = 8080;"), ["service.web.port", "8080 is already used by service.api.port"]),
-        (with("service.web.prot = 1;"), ["service.web.prot", "unknown key"]),
-        (with("service.api.port = \"8081\";"), ["service.api.port", "must be a whole number"]),
+        (
+            with_settings("service.api.port = 8080;"),
+            ["service.web.port", "8080 is already used by service.api.port"],
+        ),
+        (with_settings("service.web.prot = 1;"), ["service.web.prot", "unknown key"]),
+        (with_settings("service.api.port = \"8081\";"), ["service.api.port", "must be a whole number"]),
     ] {
         fixture.assert_refused(&module, &expected)?;
     }
     // A trusted user passes the module's assertions.
     let trusted = format!("{other_user} nix.settings.trusted-users = [ \"web\" ];");
-    fixture.built(&host(&caches, &trusted), FILE)?;
+    fixture.build(&host(&caches, &trusted), CONFIG_ATTR)?;
     Ok(())
 }
 

@@ -5,7 +5,7 @@ use std::{fs, os::unix::fs::PermissionsExt as _, path::Path, process::Command};
 use anyhow::{Context, Result, ensure};
 use demo::fleet::Programs;
 use tests::{
-    AgentCommand, TestFleet, answer, expect_exit, poll_until, run_ok, wait_for_output, with_own_mounts,
+    AgentCommand, TestFleet, expect_exit, poll_until, query_release, run_ok, wait_for_output, with_own_mounts,
 };
 
 use crate::{
@@ -37,7 +37,7 @@ fn start_host(fixture: &mut TestFleet, nix: &TestNix, number: usize) -> Result<(
     fixture.fleet.start(number)
 }
 
-/// Runs a script in the home directory of the spare host.
+/// Runs a script in the home directory of the example's build machine.
 async fn on_builder(fixture: &TestFleet, nix: &TestNix, script: &str) -> Result<String> {
     let cli: Command = fixture.fleet.cli();
     let mut shell = tokio::process::Command::from(nix.command("sh"));
@@ -67,7 +67,7 @@ async fn git_hook_upload_deploys_after_two_signatures() -> Result<()> {
         let mut fixture = TestFleet::new(3).await?;
         set_up_builder(&fixture, &nix).await?;
         (0..3).try_for_each(|number| start_host(&mut fixture, &nix, number))?;
-        fixture.fleet.formed().await?;
+        fixture.fleet.wait_until_formed().await?;
         on_builder(&fixture, &nix, "echo 'soak = \"100ms\"' | deployinator policy set - --service web").await?;
         let library = nix.build(&Recipe { pad: 1, ..Recipe::default() });
         expect_exit(&fixture, &[], 0, &format!("push {library}"), (5, "--nix-key")).await?;
@@ -86,18 +86,19 @@ async fn git_hook_upload_deploys_after_two_signatures() -> Result<()> {
                 on_builder(&fixture, &nix, &format!("deployinator sign r{rollout} --service web --key {person} --yes")).await?;
             }
             run_ok(&fixture, &[0], "watch web").await?;
-            let answers = fixture.answers().await?;
+            let answers = fixture.served_releases().await?;
             ensure!(answers.iter().all(|release| release.ends_with(name)), "{answers:?}");
             served.push(answers[0].clone());
         }
 
-        nix.forget();
-        let late = fixture.fleet.add()?;
-        start_host(&mut fixture, &nix, late)?;
-        let ip = fixture.fleet.agents[late].address.ip();
-        assert_eq!(poll_until("the new host serves", async || answer(ip).await.ok()).await?, served[1]);
+        // Empty the builder's store, so that the new host has to get the releases from the other hosts.
+        nix.collect_garbage();
+        let new_host = fixture.fleet.add()?;
+        start_host(&mut fixture, &nix, new_host)?;
+        let ip = fixture.fleet.agents[new_host].address.ip();
+        assert_eq!(poll_until("the new host serves", async || query_release(ip).await.ok()).await?, served[1]);
         run_ok(&fixture, &[0], "rollback --wait").await?;
-        fixture.all_on(&served[0]).await.map(drop)
+        fixture.wait_until_all_serve(&served[0]).await.map(drop)
     })
     .await
 }

@@ -9,7 +9,7 @@ use crate::{
     upstreams,
 };
 
-/// HAProxy's snippet, with `options` added to each server.
+/// Reloads HAProxy with the configuration that `deployinatord check` suggests, plus `options` on each server line.
 async fn reconfigure(site: &Site, options: &str) -> Result<()> {
     let snippet = upstreams::from_snippets(Kind::Haproxy, &site.fixture).await?;
     ensure!(snippet.contains(" inter "), "{snippet}");
@@ -19,7 +19,7 @@ async fn reconfigure(site: &Site, options: &str) -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn checks_with_a_proxy_header_allow_a_rollout() -> Result<()> {
     let site = Site::start(Setup::haproxy_beside()).await?;
-    // The demo service does not speak the protocol, so it gets no requests here.
+    // The demo service does not speak the PROXY protocol, so this test sends no traffic.
     for (release, version) in [("one", "send-proxy"), ("two", "send-proxy-v2")] {
         reconfigure(&site, &format!("check-send-proxy {version}")).await?;
         site.roll_out(release).await?;

@@ -1,4 +1,5 @@
-//! A front host's proxy dies and returns. HAProxy stands in for Caddy where checks must come from a host's own address.
+//! The proxy on a front host (a host that accepts a site's public traffic) dies and returns. HAProxy stands in for
+//! Caddy where health checks must come from the front host's own address.
 
 use std::fs;
 
@@ -9,28 +10,32 @@ use tests::{TestFleet, poll_until, run_ok, wait_for_output};
 use crate::{
     proxy::{Kind, Proxy},
     receiver::Receiver,
-    site::{CHECK_PORT, PROXY_PORT, Setup, Site, abrupt, ends_with, spare_address},
+    site::{CHECK_PORT, PROXY_PORT, Setup, Site, abrupt_exit_recipe, assert_exit_code, proxy_address},
     traffic::Traffic,
     upstreams,
 };
 
-const SILENT: &str = "sends no health checks";
+const NO_CHECKS: &str = "sends no health checks";
 const START_CADDY: &str = "`systemctl start caddy`";
 const SITE_FILE: &str = "45-https-web.toml";
 const FAST_CHECKS: &str = "interval = '200ms', fall = 1, rise = 1";
-const CHECKS_OF_0_4: &str = "interval = '2s', fall = 2, rise = 2";
+/// The check settings of release 0.4.
+const SLOW_CHECKS: &str = "interval = '2s', fall = 2, rise = 2";
 
-/// A serving fleet with its balancer in `file`. The first `fronts` hosts run a proxy.
-async fn serving(
+/// Starts a serving fleet whose balancer settings are in the configuration file `file`. The first `fronts` hosts run
+/// a proxy.
+async fn start_fleet(
     hosts: usize,
     fronts: usize,
     file: &str,
     checks: &str,
-    after: &str,
+    notify_after: &str,
 ) -> Result<(TestFleet, Vec<Proxy>, Receiver)> {
-    let receiver = Receiver::up(|_, _| Some(200))?;
-    let mut fixture =
-        TestFleet::headless(hosts, &receiver.webhook("team").replace("'1s'", &format!("{after:?}")))?;
+    let receiver = Receiver::spawn(|_, _| Some(200))?;
+    let mut fixture = TestFleet::headless(
+        hosts,
+        &receiver.webhook_config("team").replace("'1s'", &format!("{notify_after:?}")),
+    )?;
     let from: Vec<_> =
         fixture.fleet.agents[..fronts].iter().map(|it| format!("{}/32", it.address.ip())).collect();
     let table = format!(
@@ -48,8 +53,8 @@ async fn serving(
         proxies.push(start_front(&fixture, number).await?);
     }
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
-    fixture.serve(&abrupt("first", None)).await?;
+    fixture.fleet.wait_until_formed().await?;
+    fixture.serve(&abrupt_exit_recipe("first", None)).await?;
     Ok((fixture, proxies, receiver))
 }
 
@@ -59,14 +64,14 @@ async fn start_front(fixture: &TestFleet, number: usize) -> Result<Proxy> {
     Proxy::start(Kind::Haproxy, &fixture.dir().join(format!("front-{number}")), address, &upstreams).await
 }
 
-fn alarms(receiver: &Receiver) -> usize {
-    let messages = receiver.distinct();
-    messages.iter().filter(|it| it["data"]["title"].to_string().contains(SILENT)).count()
+fn dead_front_alerts(receiver: &Receiver) -> usize {
+    let messages = receiver.distinct_bodies();
+    messages.iter().filter(|it| it["data"]["title"].to_string().contains(NO_CHECKS)).count()
 }
 
 async fn wait_for_recovery(fixture: &TestFleet) -> Result<()> {
     let is_healthy =
-        async || run_ok(fixture, &[0], "status --check").await.ok().filter(|it| !it.contains(SILENT));
+        async || run_ok(fixture, &[0], "status --check").await.ok().filter(|it| !it.contains(NO_CHECKS));
     poll_until("the notice is gone", is_healthy).await.map(drop)
 }
 
@@ -81,10 +86,11 @@ async fn restart_agents(fixture: &mut TestFleet) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dead_sole_front_is_reported_instead_of_the_service() -> Result<()> {
-    // With slow checks, a host can be out before the notice appears. The default `after` covers that too.
-    let (fixture, fronts, receiver) = serving(1, 1, SITE_FILE, CHECKS_OF_0_4, "15s").await?;
+    // With slow checks, a host can be out of service before the notice about missing checks appears. The default
+    // notification delay (`after`) is long enough that the notification still names the cause.
+    let (fixture, fronts, receiver) = start_fleet(1, 1, SITE_FILE, SLOW_CHECKS, "15s").await?;
     drop(fronts);
-    let cause = format!("Caddy on h1 {SILENT} to web on h1");
+    let cause = format!("Caddy on h1 {NO_CHECKS} to web on h1");
     receiver.wait_for_message(&cause).await?;
     let down = receiver.wait_for_message("web is down").await?.text;
     let status = wait_for_output(&fixture, "status", "DOWN").await?;
@@ -96,15 +102,15 @@ async fn dead_sole_front_is_reported_instead_of_the_service() -> Result<()> {
     let _front = start_front(&fixture, 0).await?;
     wait_for_recovery(&fixture).await?;
     receiver.wait_for_message("web is up again").await?;
-    assert_eq!(alarms(&receiver), 1);
+    assert_eq!(dead_front_alerts(&receiver), 1);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn dead_spare_is_reported_once_per_outage() -> Result<()> {
-    let (mut fixture, mut fronts, receiver) = serving(3, 2, SITE_FILE, FAST_CHECKS, "1s").await?;
+async fn dead_second_front_is_reported_once_per_outage() -> Result<()> {
+    let (mut fixture, mut fronts, receiver) = start_fleet(3, 2, SITE_FILE, FAST_CHECKS, "1s").await?;
     let traffic = Traffic::start(fronts[0].address);
-    // This outlasts the time after which the leader sends a message, or ends a problem.
+    // Waits longer than the leader takes to send a notification, or to consider a problem resolved.
     let settle = async || {
         traffic.wait_for_requests().await?;
         traffic.wait_for_requests().await
@@ -112,31 +118,31 @@ async fn dead_spare_is_reported_once_per_outage() -> Result<()> {
     fronts[1].reload().await?;
     restart_agents(&mut fixture).await?;
     settle().await?;
-    assert_eq!(alarms(&receiver), 0);
+    assert_eq!(dead_front_alerts(&receiver), 0);
 
     fronts.pop();
     let status =
-        wait_for_output(&fixture, "status", &format!("Caddy on h2 {SILENT} to web on h1, h2, h3")).await?;
+        wait_for_output(&fixture, "status", &format!("Caddy on h2 {NO_CHECKS} to web on h1, h2, h3")).await?;
     ensure!(status.contains(START_CADDY) && !status.contains("Caddy on h1"), "{status}");
     ensure!(receiver.wait_for_message("Caddy on h2").await?.text.contains(START_CADDY));
     restart_agents(&mut fixture).await?;
     settle().await?;
-    let spare = start_front(&fixture, 1).await?;
+    let second_front = start_front(&fixture, 1).await?;
     wait_for_recovery(&fixture).await?;
     settle().await?;
-    assert_eq!(alarms(&receiver), 1);
+    assert_eq!(dead_front_alerts(&receiver), 1);
 
-    drop(spare);
+    drop(second_front);
     fixture.fleet.kill(1)?;
     receiver.wait_for_message("start h2, which is unreachable").await?;
-    assert_eq!(alarms(&receiver), 2);
+    assert_eq!(dead_front_alerts(&receiver), 2);
     traffic.assert_no_failures(1).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn own_balancer_is_reported_by_address() -> Result<()> {
-    let (fixture, fronts, receiver) = serving(1, 1, "50-own.toml", FAST_CHECKS, "1s").await?;
-    let cause = format!("the balancer at {} {SILENT}", fronts[0].address.ip());
+async fn user_managed_balancer_is_reported_by_address() -> Result<()> {
+    let (fixture, fronts, receiver) = start_fleet(1, 1, "50-own.toml", FAST_CHECKS, "1s").await?;
+    let cause = format!("the balancer at {} {NO_CHECKS}", fronts[0].address.ip());
     drop(fronts);
     for text in
         [receiver.wait_for_message(&cause).await?.text, wait_for_output(&fixture, "status", &cause).await?]
@@ -158,12 +164,12 @@ async fn rollouts_survive_a_dead_front(setup: Setup) -> Result<()> {
     site.roll_out("without-it").await?;
 
     let mut rollout = site.push("it-returns", None).await?;
-    rollout.until_phase(if setup.beside { HostPhase::Joining } else { HostPhase::Draining }).await?;
-    let address = spare_address(&site.fixture, 1)?;
+    rollout.wait_for_phase(if setup.beside { HostPhase::Joining } else { HostPhase::Draining }).await?;
+    let address = proxy_address(&site.fixture, 1)?;
     let _returned =
         Proxy::start(setup.proxy, &site.fixture.dir().join("returned"), address, &upstreams).await?;
     let returned_traffic = Traffic::start(address);
-    ends_with(rollout, 0).await?;
+    assert_exit_code(rollout, 0).await?;
     returned_traffic.wait_for_requests().await?;
     for totals in returned_traffic.stop().await {
         ensure!(totals.failed == 0, "requests failed: {totals:#?}");

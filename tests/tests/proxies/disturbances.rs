@@ -4,13 +4,13 @@ use std::fs;
 
 use anyhow::{Context, Result, ensure};
 use api::v1::HostPhase;
-use demo::{fleet::Agent, reaper, releases::Bad};
+use demo::{fleet::Agent, reaper, releases::Defect};
 use rustix::process::{Pid, Signal};
 use tests::{TestFleet, poll_until, signal, web};
 
 use crate::{
     proxy::Kind,
-    site::{Setup, Site, ends_with, install_programs},
+    site::{Setup, Site, assert_exit_code, install_programs},
     traffic::Traffic,
 };
 
@@ -31,14 +31,14 @@ async fn run_with_disturbance(
         false => [HostPhase::Draining, HostPhase::Joining],
     };
     for (name, bad, phases, code) in
-        [("good", None, &phases[..], 0), ("bad", Some(Bad::Health), &[HostPhase::Probing], 1)]
+        [("good", None, &phases[..], 0), ("bad", Some(Defect::Health), &[HostPhase::Probing], 1)]
     {
         let mut rollout = site.push(name, bad).await?;
         for phase in phases {
-            let number = site.fixture.number(&rollout.until_phase(*phase).await?)?;
+            let number = site.fixture.number(&rollout.wait_for_phase(*phase).await?)?;
             disturb(&mut site, &traffic, number).await?;
         }
-        ends_with(rollout, code).await?;
+        assert_exit_code(rollout, code).await?;
     }
     traffic.wait_for_requests().await?;
     Ok(traffic.stop().await.into_iter().flat_map(|totals| totals.reasons.into_keys()).collect())
@@ -102,8 +102,8 @@ async fn proxy_reloads(setup: Setup) -> Result<()> {
     let mut failures =
         run_with_disturbance(site, setup, async |site, _, _| site.proxy.reload().await).await?;
     if setup.proxy == Kind::Caddy {
-        // Caddy closes connections that arrive during its reload, even if it has no upstream. A failure of an
-        // upstream has another reason: status 502 or 503, or a response that is cut off.
+        // Ignore connect and send errors: Caddy closes connections that arrive during its reload, even with no upstream
+        // configured. An upstream failure is still detected, as status 502 or 503 or as a truncated response.
         failures.retain(|reason| !reason.contains(": send: ") && !reason.contains(": connect: "));
     }
     assert_no_failures(&failures)

@@ -10,12 +10,12 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use demo::fleet::Programs;
-use tests::{Files, TestFleet, WAIT_TIMEOUT, Web, answer_at, poll_until};
+use tests::{FileServer, TestFleet, WAIT_TIMEOUT, WebServer, poll_until, query_release_at};
 use tokio::{process::Child, sync::oneshot, time::timeout};
 
 use crate::{
     proxy::{Kind, Proxy},
-    site::{NGINX_TARGET, PROXY_PORT, abrupt, install, install_programs},
+    site::{NGINX_TARGET, PROXY_PORT, abrupt_exit_recipe, install, install_programs},
     traffic::Traffic,
 };
 
@@ -23,17 +23,17 @@ const PAGE: &str = include_str!("../../../docs/examples/one-host-without-root.md
 const PAGE_CHANNEL: &str = "https://releases.example.com/web/stable";
 const PORTS: [u16; 3] = [8080, 8081, 8082];
 const SERVERS: &str = "nginx/web.servers";
-/// The user and group that a test which runs as root changes to.
+/// The uid and gid for the example's commands when the test itself runs as root.
 const UNPRIVILEGED: &str = "65534";
 
-/// The page's host, and the web server to which CI publishes.
+/// The host that the example describes, and the web servers to which CI publishes.
 struct Host {
     _agent: Child,
     nginx: Proxy,
     user: User,
-    programs: Files,
-    channel: Web,
-    /// Supplies the folder and the address, and ends all processes. Its own agent is not started.
+    programs: FileServer,
+    channel: WebServer,
+    /// Provides the test's folder and IP address, and kills all processes on drop. The fixture's agent is not started.
     fixture: TestFleet,
 }
 
@@ -48,7 +48,7 @@ impl User {
         let start = PAGE.find(&format!("# ~/{path}\n")).with_context(|| format!("the page has no {path}"))?;
         let text = PAGE[start..].split("```").next().unwrap_or_default();
         let text = text.replace("127.0.0.1", &self.ip.to_string()).replace(PAGE_CHANNEL, channel);
-        // The page's nginx listens on all addresses.
+        // The example's nginx listens on all addresses. Restrict it to this test's address.
         let text =
             text.replace(&format!("listen {PROXY_PORT};"), &format!("listen {}:{PROXY_PORT};", self.ip));
         let file = self.home.join(path);
@@ -85,7 +85,7 @@ impl Host {
         let fixture = TestFleet::headless(1, "")?;
         let user = User { home: fixture.dir().join("home"), ip: fixture.fleet.agents[0].address.ip() };
         let home = &user.home;
-        let channel = Web::start().await?;
+        let channel = WebServer::start().await?;
         install_programs(&home.join(".local/bin"))?;
         install(&[&Programs::find()?.service], &home.join(".local/bin"))?;
         install(&[Path::new(NGINX_TARGET)], &home.join(".local/share/deployinator/nginx"))?;
@@ -104,7 +104,8 @@ impl Host {
         let mut agent =
             tokio::process::Command::from(user.shell("deployinatord run --config ~/.config/deployinator"));
         let agent = agent.stdout(log.try_clone()?).stderr(log).kill_on_drop(true).spawn()?;
-        let host = Self { _agent: agent, nginx, user, programs: Files::start().await?, channel, fixture };
+        let host =
+            Self { _agent: agent, nginx, user, programs: FileServer::start().await?, channel, fixture };
 
         fs::write(host.user.home.join("policy.toml"), "soak = \"500ms\"\n")?;
         let is_set = async || {
@@ -119,13 +120,13 @@ impl Host {
     async fn publish(&self, name: &str, failing_instance: Option<u16>) -> Result<i32> {
         let home = self.user.home.display();
         let ip = self.user.ip;
-        let mut recipe = abrupt(name, None);
-        recipe.first += &format!(" DEMO_BIND={ip}\n[ ! -e {home}/{name}.broken ] || exit 1");
+        let mut recipe = abrupt_exit_recipe(name, None);
+        recipe.prelude += &format!(" DEMO_BIND={ip}\n[ ! -e {home}/{name}.broken ] || exit 1");
         if let Some(instance) = failing_instance {
-            recipe.first += &format!("\n[ $DEPLOYINATOR_INSTANCE != {instance} ] || exit 1");
+            recipe.prelude += &format!("\n[ $DEPLOYINATOR_INSTANCE != {instance} ] || exit 1");
         }
         let release = self.fixture.release(&recipe)?;
-        // The user may have no access to the build's folder.
+        // Run the installed copy of the demo service, because the user may be unable to read Cargo's target directory.
         let serve = Path::new(&release).join("bin/serve");
         let program = self.fixture.dir().join(format!("web-{name}"));
         let built = Programs::find()?.service.display().to_string();
@@ -139,12 +140,17 @@ impl Host {
         let before = self.rollout_count().await.context("read the history")?;
         let url = format!("{}#sha256={sha256}", self.programs.put(&program)?);
         self.channel.set_body(&serde_json::json!({ "path": url, "git_rev": commit_of(name) }).to_string());
-        poll_until("the rollout has begun", async || self.rollout_count().await.filter(|now| before < *now))
-            .await?;
+        poll_until("the rollout has begun", async || {
+            self.rollout_count().await.filter(|count| before < *count)
+        })
+        .await?;
         let (code, output) = self.user.run("deployinator watch web").await?;
         eprintln!("--- {name} ---\n{output}");
-        let (later, output) = self.user.run("deployinator watch web").await?;
-        ensure!(later == code, "after the rollout, `watch` ended with {later} instead of {code}: {output}");
+        let (second_code, output) = self.user.run("deployinator watch web").await?;
+        ensure!(
+            second_code == code,
+            "after the rollout, `watch` ended with {second_code} instead of {code}: {output}"
+        );
         Ok(code)
     }
 
@@ -161,13 +167,13 @@ fn commit_of(name: &str) -> String {
 }
 
 /// The releases of the instances that nginx sends requests to, and that answer.
-async fn serving(servers: &Path, ip: IpAddr) -> Result<Vec<String>> {
+async fn serving_releases(servers: &Path, ip: IpAddr) -> Result<Vec<String>> {
     loop {
         let listed = fs::read_to_string(servers)?;
         let mut releases = Vec::new();
         for port in PORTS {
             if listed.lines().any(|line| line.contains(&format!(":{port} ")) && !line.contains(" down")) {
-                releases.extend(answer_at(ip, port).await.ok());
+                releases.extend(query_release_at(ip, port).await.ok());
             }
         }
         // The instances are asked in turn, so the result is only valid if the list did not change meanwhile.
@@ -180,7 +186,7 @@ async fn serving(servers: &Path, ip: IpAddr) -> Result<Vec<String>> {
 async fn fewest_serving(servers: PathBuf, ip: IpAddr, mut stop: oneshot::Receiver<()>) -> Result<usize> {
     let mut fewest = PORTS.len();
     while timeout(Duration::from_millis(20), &mut stop).await.is_err() {
-        fewest = fewest.min(serving(&servers, ip).await?.len());
+        fewest = fewest.min(serving_releases(&servers, ip).await?.len());
     }
     Ok(fewest)
 }
@@ -191,28 +197,28 @@ async fn rootless_host_keeps_two_instances_serving() -> Result<()> {
     let servers = host.user.home.join(SERVERS);
     let ip = host.user.ip;
     assert_eq!(host.publish("first", None).await?, 0);
-    let first = serving(&servers, ip).await?;
+    let first = serving_releases(&servers, ip).await?;
     let traffic = Traffic::start(host.nginx.address);
     let (stop, stopped) = oneshot::channel();
     let fewest = tokio::spawn(fewest_serving(servers.clone(), ip, stopped));
 
     assert_eq!(host.publish("good", None).await?, 0);
-    let good = serving(&servers, ip).await?;
+    let good = serving_releases(&servers, ip).await?;
     assert!(good == vec![good[0].clone(); 3] && good[0] != first[0], "{first:?}, then {good:?}");
     for (name, expected) in [("first", &first), ("good", &good)] {
         let command = format!("deployinator rollback web --to {} --wait --agent {ip}:7100", commit_of(name));
         let (code, output) = host.user.run(&command).await?;
-        assert_eq!((code, &serving(&servers, ip).await?), (0, expected), "{output}");
+        assert_eq!((code, &serving_releases(&servers, ip).await?), (0, expected), "{output}");
     }
 
     // Two instances already run this release when the third fails.
     assert_eq!(host.publish("bad", Some(2)).await?, 1);
-    assert_eq!(serving(&servers, ip).await?, good);
+    assert_eq!(serving_releases(&servers, ip).await?, good);
 
     fs::write(host.user.home.join("good.broken"), "")?;
     assert_eq!(host.publish("worse", Some(1)).await?, 2);
     traffic.wait_for_requests().await?;
-    assert_eq!(serving(&servers, ip).await?.len(), 2);
+    assert_eq!(serving_releases(&servers, ip).await?.len(), 2);
 
     drop(stop);
     assert_eq!(fewest.await??, 2);

@@ -14,11 +14,11 @@ use crate::proxy::{Kind, Proxy};
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging/nginx/nginx-target");
 
-/// nginx in front of one target, which has joined.
+/// nginx in front of one target, which has already joined the upstream.
 struct Nginx {
     proxy: Proxy,
     target: TcpListener,
-    /// It runs no agent, but provides an address and ends nginx's workers.
+    /// Provides an IP address, and kills nginx's workers on drop. No agent is started.
     fixture: TestFleet,
 }
 
@@ -36,7 +36,7 @@ impl Nginx {
             nginx.call("check").await.ok().filter(|(code, _)| *code == 0)
         })
         .await?;
-        nginx.expect("join", 0, "").await?;
+        nginx.assert_exit("join", 0, "").await?;
         Ok(nginx)
     }
 
@@ -64,11 +64,11 @@ impl Nginx {
         self.call_for(action, self.target.local_addr()?).await
     }
 
-    async fn expect(&self, action: &str, code: i32, expected: &str) -> Result<()> {
-        let ended = self.call(action).await?;
+    async fn assert_exit(&self, action: &str, code: i32, expected: &str) -> Result<()> {
+        let result = self.call(action).await?;
         ensure!(
-            ended.0 == code && ended.1.contains(expected),
-            "{action}: {ended:?}, not {code} and {expected:?}"
+            result.0 == code && result.1.contains(expected),
+            "{action}: {result:?}, not {code} and {expected:?}"
         );
         Ok(())
     }
@@ -90,18 +90,18 @@ async fn target_drains_until_old_workers_finish() -> Result<()> {
         .write_all(b"POST / HTTP/1.1\r\nHost: web\r\nContent-Length: 4\r\nExpect: 100-continue\r\n\r\n")
         .await?;
     ensure!(client.read(&mut [0; 4096]).await? > 0, "no 100 Continue");
-    nginx.expect("leave", 0, "").await?;
-    nginx.expect("health", 0, "draining").await?;
+    nginx.assert_exit("leave", 0, "").await?;
+    nginx.assert_exit("health", 0, "draining").await?;
 
     client.write_all(b"body").await?;
     let mut request = nginx.accept().await?;
-    nginx.expect("health", 0, "draining").await?;
+    nginx.assert_exit("health", 0, "draining").await?;
     request.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\ndone").await?;
     let mut response = String::new();
     client.read_to_string(&mut response).await?;
     assert!(response.ends_with("done"), "{response}");
     drop(client);
-    poll_until("the drain ends", async || nginx.expect("health", 0, "absent").await.ok()).await
+    poll_until("the drain ends", async || nginx.assert_exit("health", 0, "absent").await.ok()).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -109,9 +109,9 @@ async fn concurrent_calls_do_not_lose_updates() -> Result<()> {
     let nginx = Nginx::start().await?;
     let first = nginx.target.local_addr()?;
     let [one, two] = [1, 2].map(|port| SocketAddr::new(first.ip(), port));
-    let ended =
+    let result =
         tokio::try_join!(nginx.call_for("join", one), nginx.call("leave"), nginx.call_for("join", two))?;
-    assert_eq!([ended.0.0, ended.1.0, ended.2.0], [0; 3], "{ended:?}");
+    assert_eq!([result.0.0, result.1.0, result.2.0], [0; 3], "{result:?}");
     let text = fs::read_to_string(nginx.servers())?;
     let mut lines: Vec<&str> = text.lines().collect();
     assert_eq!(lines.remove(0), format!("server {first} weight=2 down; # first"));
@@ -126,7 +126,7 @@ async fn failed_reload_restores_the_file() -> Result<()> {
     let nginx = Nginx::start().await?;
     let before = fs::read_to_string(nginx.servers())?;
     let include = format!("include {:?};", nginx.servers());
-    // `nginx -T` accepts a port that is in use, but the master does not.
+    // A port that is in use passes the `nginx -T` check, but makes the master process reject the reload.
     let port_in_use = format!("{include} }} server {{ listen {};", nginx.target.local_addr()?);
     for (upstream, code, cause) in [
         ("nonsense;", 78, "unknown directive \"nonsense\""),
@@ -134,22 +134,22 @@ async fn failed_reload_restores_the_file() -> Result<()> {
         (&port_in_use, 1, "nginx did not reload within 5 s: see its error log"),
     ] {
         nginx.replace(&include, upstream)?;
-        nginx.expect("leave", code, cause).await?;
+        nginx.assert_exit("leave", code, cause).await?;
         assert_eq!(fs::read_to_string(nginx.servers())?, before);
-        nginx.expect("check", code, cause).await?;
+        nginx.assert_exit("check", code, cause).await?;
         nginx.replace(upstream, &include)?;
     }
-    nginx.expect("health", 0, "in-service").await
+    nginx.assert_exit("health", 0, "in-service").await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn check_detects_wrong_address_and_missing_pid_file() -> Result<()> {
     let nginx = Nginx::start().await?;
-    let elsewhere = SocketAddr::new([127, 0, 0, 1].into(), nginx.target.local_addr()?.port());
-    let (code, output) = nginx.call_for("check", elsewhere).await?;
+    let wrong_address = SocketAddr::new([127, 0, 0, 1].into(), nginx.target.local_addr()?.port());
+    let (code, output) = nginx.call_for("check", wrong_address).await?;
     assert!(code == 78 && output.contains("change that line, or the service's address"), "{output}");
     fs::remove_file(nginx.fixture.dir().join("nginx.pid"))?;
-    nginx.expect("check", 78, "start nginx, or correct the path").await?;
-    nginx.expect("leave", 1, "nginx is not running").await?;
-    nginx.expect("health", 0, "unused nginx is not running").await
+    nginx.assert_exit("check", 78, "start nginx, or correct the path").await?;
+    nginx.assert_exit("leave", 1, "nginx is not running").await?;
+    nginx.assert_exit("health", 0, "unused nginx is not running").await
 }

@@ -25,7 +25,7 @@ pub(crate) enum Kind {
     Nginx,
 }
 
-/// A running proxy. Its folder must be inside a fixture's, which kills the worker processes.
+/// A running proxy. Its folder must be inside a test fleet's folder, so that dropping the fleet kills its workers.
 pub(crate) struct Proxy {
     kind: Kind,
     dir: PathBuf,
@@ -46,13 +46,13 @@ impl Kind {
         command
     }
 
-    /// A complete configuration around `upstreams`. It adds no retries: those are for `upstreams` to choose.
+    /// Builds a complete proxy configuration that includes `upstreams`. Any retry settings must be in `upstreams`.
     fn configuration(self, dir: &Path, address: SocketAddr, upstreams: &str) -> String {
         let dir = dir.display();
         let ip = address.ip();
         let port = address.port();
         match self {
-            // Its own source address tells this balancer from another one on the machine.
+            // `source` gives this proxy its own address, so that hosts can tell it from other proxies on this machine.
             Self::Haproxy => format!(
                 "global\n maxconn 200\n nbthread 1\n\
                  defaults\n mode http\n source {ip}\n\
@@ -64,7 +64,7 @@ impl Kind {
                 "{{\n admin unix/{dir}/admin.sock\n auto_https off\n}}\n\
                  http://:{port} {{\n bind {ip}\n{upstreams}\n}}\n"
             ),
-            // With HTTP/1.0 to the upstream, a response that is cut off would look complete.
+            // Use HTTP/1.1 to the upstream, because with HTTP/1.0 a truncated response would look complete.
             Self::Nginx => format!(
                 "pid {dir}/nginx.pid;\nerror_log stderr notice;\nevents {{}}\n\
                  http {{\n access_log off;\n\

@@ -1,10 +1,10 @@
-//! Good and bad releases behind each proxy, and the controls.
+//! Good and bad releases behind each proxy. Control tests show that requests do fail without a `balancer`.
 
 use anyhow::{Result, ensure};
 
 use crate::{
     proxy::{Kind, Proxy},
-    site::{INTERVAL_MS, Setup, Site, spare_address},
+    site::{INTERVAL_MS, Setup, Site, proxy_address},
     traffic::Traffic,
     upstreams,
 };
@@ -15,7 +15,7 @@ async fn no_request_fails(setup: Setup) -> Result<()> {
     let traffic = site.traffic();
     traffic.wait_for_requests().await?;
     site.roll_out("good").await?;
-    site.roll_back_from("bad").await?;
+    site.push_unhealthy("bad").await?;
     traffic.wait_for_requests().await?;
     traffic.assert_no_failures(2).await
 }
@@ -43,15 +43,15 @@ async fn drain_waits_for_the_slower_of_two_balancers() -> Result<()> {
     ensure!(snippet.contains(&usual), "{snippet}");
     let slower = snippet.replace(&usual, "health_interval 2500ms");
     let second =
-        Proxy::start(Kind::Caddy, &fixture.dir().join("second"), spare_address(fixture, 2)?, &slower).await?;
+        Proxy::start(Kind::Caddy, &fixture.dir().join("second"), proxy_address(fixture, 2)?, &slower).await?;
 
     let fast = site.traffic();
     let slow = Traffic::start(second.address);
-    // The responder needs two of its checks to learn its pace.
+    // The responder needs two checks from the slow balancer to measure its interval.
     slow.wait_for_requests().await?;
     slow.wait_for_requests().await?;
     site.roll_out("good").await?;
-    site.roll_back_from("bad").await?;
+    site.push_unhealthy("bad").await?;
     fast.assert_no_failures(2).await?;
     slow.assert_no_failures(2).await
 }

@@ -1,4 +1,4 @@
-//! A fleet behind a proxy, which serves its first release.
+//! A test fleet that serves its first release behind a proxy.
 
 use std::{
     fs,
@@ -11,9 +11,9 @@ use anyhow::{Context, Result, ensure};
 use api::v1;
 use demo::{
     fleet::{BESIDE_PORT, Programs, SERVICE_PORT},
-    releases::{Bad, Recipe},
+    releases::{Defect, Recipe},
 };
-use tests::{Follower, TestFleet, answer_at, policy, poll_until};
+use tests::{RolloutWatcher, TestFleet, policy, poll_until, query_release_at};
 
 use crate::{
     proxy::{Kind, Proxy},
@@ -60,13 +60,13 @@ impl Setup {
 }
 
 pub(crate) struct Site {
-    // Dropped before the fixture, which removes its log.
+    // Declared first, because the proxy prints its log on drop, and dropping the fixture deletes that log.
     pub(crate) proxy: Proxy,
     pub(crate) fixture: TestFleet,
 }
 
 impl Site {
-    /// With `balancer.kind = "check"`, or `"program"` for nginx.
+    /// Starts a fleet and its proxy. `balancer.kind` is `"program"` for nginx, and `"check"` for the other proxies.
     pub(crate) async fn start(setup: Setup) -> Result<Self> {
         Self::start_on(TestFleet::headless(setup.hosts, "")?, setup).await
     }
@@ -86,22 +86,23 @@ impl Site {
         Self::launch(fixture, setup.proxy, &upstreams).await
     }
 
-    /// Without a `balancer`: the proxy has to notice a restart by itself.
+    /// Starts a fleet without a `balancer` setting, so the proxy has to notice a service's restart by itself.
     pub(crate) async fn without_balancer(setup: Setup) -> Result<Self> {
         let fixture = TestFleet::headless(setup.hosts, "")?;
-        let upstreams = upstreams::checking_the_service(setup.proxy, &fixture);
+        let upstreams = upstreams::with_service_port_checks(setup.proxy, &fixture);
         Self::launch(fixture, setup.proxy, &upstreams).await
     }
 
     async fn launch(fixture: TestFleet, kind: Kind, upstreams: &str) -> Result<Self> {
-        let proxy = Proxy::start(kind, &proxy_dir(&fixture), spare_address(&fixture, 1)?, upstreams).await?;
+        let proxy = Proxy::start(kind, &proxy_dir(&fixture), proxy_address(&fixture, 1)?, upstreams).await?;
         let mut site = Self { proxy, fixture };
         site.fixture.fleet.start_all()?;
-        site.fixture.fleet.formed().await?;
+        site.fixture.fleet.wait_until_formed().await?;
         site.roll_out("first").await?;
         let address = site.proxy.address;
-        let is_served =
-            async || answer_at(address.ip(), address.port()).await.ok().filter(|it| it.contains("dir-"));
+        let is_served = async || {
+            query_release_at(address.ip(), address.port()).await.ok().filter(|it| it.contains("dir-"))
+        };
         poll_until("the proxy reaches the service", is_served).await?;
         Ok(site)
     }
@@ -110,37 +111,37 @@ impl Site {
         Traffic::start(self.proxy.address)
     }
 
-    pub(crate) async fn push(&self, name: &str, bad: Option<Bad>) -> Result<Follower> {
+    pub(crate) async fn push(&self, name: &str, bad: Option<Defect>) -> Result<RolloutWatcher> {
         // A release that stays unhealthy takes this long to fail.
         let healthy_deadline_ms = Some(if bad.is_some() { 6_000 } else { 30_000 });
         let policy = v1::Policy { healthy_deadline_ms, ..policy() };
-        let push = self.fixture.push(&self.fixture.release(&abrupt(name, bad))?, policy).await?;
+        let push = self.fixture.push(&self.fixture.release(&abrupt_exit_recipe(name, bad))?, policy).await?;
         Ok(self.fixture.watch(&push))
     }
 
     pub(crate) async fn roll_out(&self, name: &str) -> Result<()> {
-        ends_with(self.push(name, None).await?, 0).await
+        assert_exit_code(self.push(name, None).await?, 0).await
     }
 
     /// Pushes a release that accepts requests but never passes its probe.
-    pub(crate) async fn roll_back_from(&self, name: &str) -> Result<()> {
-        ends_with(self.push(name, Some(Bad::Health)).await?, 1).await
+    pub(crate) async fn push_unhealthy(&self, name: &str) -> Result<()> {
+        assert_exit_code(self.push(name, Some(Defect::Health)).await?, 1).await
     }
 }
 
-pub(crate) async fn ends_with(mut rollout: Follower, code: u32) -> Result<()> {
-    let ended = rollout.ended().await?;
-    ensure!(ended.exit_code == code, "expected exit code {code}: {ended:#?}\n{}", rollout.seen());
+pub(crate) async fn assert_exit_code(mut rollout: RolloutWatcher, code: u32) -> Result<()> {
+    let ended = rollout.wait_for_end().await?;
+    ensure!(ended.exit_code == code, "expected exit code {code}: {ended:#?}\n{}", rollout.event_log());
     Ok(())
 }
 
 /// A release that dies at once on SIGTERM.
-pub(crate) fn abrupt(name: &str, bad: Option<Bad>) -> Recipe {
-    Recipe { bad, migrates: false, first: "export DEMO_DIE_ON_TERM=1".to_owned(), ..Recipe::good(name) }
+pub(crate) fn abrupt_exit_recipe(name: &str, bad: Option<Defect>) -> Recipe {
+    Recipe { bad, migrates: false, prelude: "export DEMO_DIE_ON_TERM=1".to_owned(), ..Recipe::good(name) }
 }
 
-/// An address in the fixture's own loopback network. Hosts are numbered from 11.
-pub(crate) fn spare_address(fixture: &TestFleet, number: u8) -> Result<SocketAddr> {
+/// An address for a proxy in the fixture's loopback network. `number` is the last octet; hosts use 11 and above.
+pub(crate) fn proxy_address(fixture: &TestFleet, number: u8) -> Result<SocketAddr> {
     let IpAddr::V4(host) = fixture.fleet.agents[0].address.ip() else {
         anyhow::bail!("a test fleet uses IPv4")
     };
@@ -171,7 +172,7 @@ fn use_check(fixture: &TestFleet) -> Result<()> {
     add_to_service(fixture, &format!("balancer = {{ kind = \"check\", {settings} }}"))
 }
 
-/// Sets up the shipped script for the fixture's only host, and returns the content of nginx's `upstream` block.
+/// Makes `nginx-target` the balancer program of the fixture's only host. Returns the body of nginx's `upstream` block.
 fn use_nginx_target(fixture: &TestFleet) -> Result<String> {
     let dir = proxy_dir(fixture);
     let servers = dir.join("web.servers");

@@ -7,7 +7,8 @@ use demo::load::{Load, LoadOptions, Totals};
 use tests::{THINK_TIME, poll_until};
 
 const LONG_WORKERS: usize = 6;
-/// A worker needs at least 2 s for these, which is longer than any proxy here takes to mark a server down.
+/// The number of long requests per worker that `wait_for_requests` waits for. They take at least 2 s, which is longer
+/// than any proxy here takes to mark a server down.
 const LONG_REQUESTS_PER_WAIT: usize = 5;
 
 pub(crate) struct Traffic {
@@ -16,13 +17,13 @@ pub(crate) struct Traffic {
 }
 
 impl Traffic {
-    /// Each request has its own connection. A proxy closes idle connections when it reloads, and a client that
-    /// reuses one at that moment must retry.
+    /// Starts the traffic, with a new connection for each request. A proxy closes idle connections when it reloads, so
+    /// a client that reused connections would have to retry.
     pub(crate) fn start(target: SocketAddr) -> Self {
         let options = LoadOptions {
             short_workers: 0,
-            think: THINK_TIME,
-            keep: Some(Duration::ZERO),
+            think_time: THINK_TIME,
+            max_connection_age: Some(Duration::ZERO),
             ..LoadOptions::new(target)
         };
         let short = LoadOptions { long_workers: 0, upload_workers: 3, long_ms: 0..=0, ..options.clone() };

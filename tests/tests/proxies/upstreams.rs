@@ -27,7 +27,7 @@ pub(crate) async fn from_snippets(kind: Kind, fixture: &TestFleet) -> Result<Str
     Ok(merged.join("\n"))
 }
 
-/// The lines below the comment that names the proxy.
+/// Extracts a proxy's snippet from the output of `deployinatord check`: the lines below the comment that names it.
 fn snippet(kind: Kind, output: &str) -> Option<Vec<String>> {
     let heading = format!("# {kind:?}").to_lowercase();
     let lines = output.lines().map(str::trim).skip_while(|line| !line.to_lowercase().starts_with(&heading));
@@ -36,7 +36,7 @@ fn snippet(kind: Kind, output: &str) -> Option<Vec<String>> {
 }
 
 /// The usual set-up without a `balancer`: checks on the service's own port, and retries of failed connections.
-pub(crate) fn checking_the_service(kind: Kind, fixture: &TestFleet) -> String {
+pub(crate) fn with_service_port_checks(kind: Kind, fixture: &TestFleet) -> String {
     let options = match kind {
         Kind::Haproxy => format!(
             "option redispatch 1\noption httpchk GET /healthz\ntimeout check 3s\ndefault-server check inter {INTERVAL_MS}ms"
@@ -47,8 +47,8 @@ pub(crate) fn checking_the_service(kind: Kind, fixture: &TestFleet) -> String {
     listing(kind, fixture, &options)
 }
 
-/// Only the hosts' addresses.
-pub(crate) fn unchecked(kind: Kind, fixture: &TestFleet) -> String {
+/// Lists the hosts' addresses, without any health checks.
+pub(crate) fn without_checks(kind: Kind, fixture: &TestFleet) -> String {
     listing(kind, fixture, "")
 }
 

@@ -107,25 +107,25 @@ impl CallError {
                 return Self::Refused { code, message, status };
             }
         }
-        let of = |name: &str| {
+        let xml_element = |name: &str| {
             let (_, rest) = body.split_once(&format!("<{name}>"))?;
             Some(rest.split_once(&format!("</{name}>"))?.0.to_owned())
         };
-        match of("Code") {
-            Some(code) => Self::Refused { code, message: of("Message").unwrap_or_default(), status },
+        match xml_element("Code") {
+            Some(code) => Self::Refused { code, message: xml_element("Message").unwrap_or_default(), status },
             None => Self::Unreadable { status },
         }
     }
 
-    /// Unknown errors are transient.
+    /// Classifies the error as throttled, permanent or transient. Unrecognized errors are transient.
     #[must_use]
     pub fn kind(&self) -> FaultKind {
         match self {
             Self::Refused { code, status, .. } => {
-                let is = |codes: &[&str]| codes.contains(&code.as_str());
-                if is(&THROTTLED) || *status == 429 {
+                let has_code = |codes: &[&str]| codes.contains(&code.as_str());
+                if has_code(&THROTTLED) || *status == 429 {
                     FaultKind::Throttled
-                } else if is(&DENIED) || is(&INVALID_CREDENTIALS) || is(&INVALID_REQUEST) {
+                } else if has_code(&DENIED) || has_code(&INVALID_CREDENTIALS) || has_code(&INVALID_REQUEST) {
                     FaultKind::Permanent
                 } else {
                     FaultKind::Transient
@@ -170,8 +170,8 @@ impl CallError {
             Self::Unreadable { status } => format!("answered {status}, which is not an AWS response"),
             Self::Timeout => "no answer in time".to_owned(),
             Self::Transport { message } => message.clone(),
-            Self::NoCredentials { message: words } => format!(
-                "there are no credentials: give the instance a role that may do what the agent needs ({words})"
+            Self::NoCredentials { message: reason } => format!(
+                "there are no credentials: give the instance a role that may do what the agent needs ({reason})"
             ),
             Self::RateLimited => format!(
                 "this agent makes at most {} calls a second to AWS, and has reached that limit",
@@ -189,7 +189,7 @@ impl CallError {
     #[must_use]
     pub fn is_outage(&self) -> bool {
         let (Self::Refused { status, .. } | Self::Unreadable { status }) = self else { return false };
-        500 <= *status && self.kind() == FaultKind::Transient
+        *status >= 500 && self.kind() == FaultKind::Transient
     }
 
     /// Whether AWS rejected the signature or the credentials.
@@ -226,7 +226,7 @@ impl Renewal {
         }
         // A reload helps if the role was deleted and recreated, because the instance then has new credentials.
         let due = error.is_one_of(&INVALID_CREDENTIALS)
-            && self.last.is_none_or(|last| MIN_RENEWAL_INTERVAL <= now.saturating_sub(last));
+            && self.last.is_none_or(|last| now.saturating_sub(last) >= MIN_RENEWAL_INTERVAL);
         if due {
             self.last = Some(now);
         }

@@ -36,6 +36,7 @@ impl Health<'_> {
             // An unregistered target is absent in any state.
             (_, Some("Target.NotRegistered")) => TargetHealth::Absent,
             // An NLB takes minutes to register a target and then run its checks, regardless of the release's health.
+            // Report the target as unused, so that this delay is not attributed to the release.
             ("initial", _) if self.is_network => unused(),
             ("initial", _) => TargetHealth::Initial,
             // A target also receives requests when health checks are disabled.
@@ -64,9 +65,9 @@ impl Health<'_> {
     pub fn message(&self) -> String {
         let mut message = self.state.to_owned();
         let shift = self.is_shifted().then_some(ZONAL_SHIFT_ACTIVE);
-        for more in [shift, self.reason, self.description].into_iter().flatten() {
+        for detail in [shift, self.reason, self.description].into_iter().flatten() {
             message.push_str(": ");
-            message.push_str(more.trim().trim_end_matches('.'));
+            message.push_str(detail.trim().trim_end_matches('.'));
         }
         message
     }

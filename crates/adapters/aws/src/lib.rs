@@ -13,7 +13,8 @@
 //!
 //! # Building
 //!
-//! Use `cargo build-aws` and `cargo test-aws`. A build without the crate `features` compiles the clients a second time.
+//! Use `cargo build-aws` and `cargo test-aws`. They include the workspace crate named `features`, which unifies the
+//! dependencies' Cargo features. A build without that crate compiles the SDK clients a second time.
 //!
 //! # Limits
 //!
@@ -47,7 +48,7 @@ mod sdk;
 #[cfg(feature = "sdk")]
 pub use sdk::{
     Alarms, Ec2Inventory, HealthCache, Identity, IdentityError, Object, ScalingGroup, Secrets, Session,
-    Swept, TargetGroups, identity, proof,
+    SweepReport, TargetGroups, identity, proof,
 };
 
 use std::{collections::BTreeMap, time::Duration};
@@ -100,7 +101,7 @@ pub fn is_instance_id(host: &str) -> bool {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SavedState {
     /// Time since the targets were deregistered. `None` if they have been registered since.
-    pub left: Option<Duration>,
+    pub deregistered_ago: Option<Duration>,
     pub targets: Vec<Registration>,
 }
 

@@ -24,7 +24,7 @@ pub fn registration_blocker(state: &str) -> Option<&'static str> {
 pub fn notice(state: Option<&str>, spot: Option<&str>) -> Option<Notice> {
     if let Some("Terminated" | "Warmed:Terminated") = state {
         let reason = "it is about to terminate the instance".to_owned();
-        return Some(Notice { taker: Initiator::Group, reason });
+        return Some(Notice { initiator: Initiator::Group, reason });
     }
     let json: Value = serde_json::from_str(spot?).unwrap_or_default();
     let reason = match (json["action"].as_str(), json["time"].as_str()) {
@@ -32,7 +32,7 @@ pub fn notice(state: Option<&str>, spot: Option<&str>) -> Option<Notice> {
         // The metadata path exists only during an interruption, so an unparsable value still counts.
         _ => "EC2 is to take the instance back".to_owned(),
     };
-    Some(Notice { taker: Initiator::Spot, reason })
+    Some(Notice { initiator: Initiator::Spot, reason })
 }
 
 #[cfg(test)]
@@ -47,11 +47,11 @@ mod tests {
         let spot = r#"{"action": "stop", "time": "2026-09-18T08:22:00Z"}"#;
         let found = notice(Some("InService"), Some(spot)).expect("missing notice");
         let reason = "EC2 is to stop the instance at 2026-09-18T08:22:00Z";
-        assert_eq!((found.taker, found.reason.as_str()), (Initiator::Spot, reason));
-        assert_eq!(notice(None, Some("soon")).expect("missing notice").taker, Initiator::Spot);
+        assert_eq!((found.initiator, found.reason.as_str()), (Initiator::Spot, reason));
+        assert_eq!(notice(None, Some("soon")).expect("missing notice").initiator, Initiator::Spot);
         for state in ["Terminated", "Warmed:Terminated"] {
             assert_eq!(
-                notice(Some(state), Some(spot)).expect("missing notice").taker,
+                notice(Some(state), Some(spot)).expect("missing notice").initiator,
                 Initiator::Group,
                 "{state}"
             );

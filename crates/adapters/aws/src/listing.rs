@@ -9,7 +9,7 @@ use std::{
 };
 
 use model::HostId;
-use ports::{Listed, ListedState};
+use ports::{ListedHost, ListedState};
 
 use crate::AddressKind;
 
@@ -39,7 +39,7 @@ pub struct Addresses {
 
 impl Addresses {
     #[must_use]
-    pub fn of(&self, kind: AddressKind) -> Option<IpAddr> {
+    pub fn get(&self, kind: AddressKind) -> Option<IpAddr> {
         match kind {
             AddressKind::PrivateIpv4 => self.private_ipv4,
             AddressKind::PublicIpv4 => self.public_ipv4,
@@ -66,8 +66,8 @@ pub struct Listing {
     address: AddressKind,
     port: u16,
     /// The hosts in the latest response, oldest first.
-    hosts: Vec<Listed>,
-    terminated: BTreeMap<HostId, Listed>,
+    hosts: Vec<ListedHost>,
+    terminated: BTreeMap<HostId, ListedHost>,
     /// Hosts already reported as having no usable address.
     unreachable: BTreeSet<HostId>,
 }
@@ -90,7 +90,7 @@ impl Listing {
 
     /// Present hosts, oldest first, followed by terminated hosts.
     #[must_use]
-    pub fn all(&self) -> Vec<Listed> {
+    pub fn all(&self) -> Vec<ListedHost> {
         self.hosts.iter().chain(self.terminated.values()).cloned().collect()
     }
 
@@ -118,18 +118,18 @@ impl Listing {
 
     /// Applies a complete response to the tag query.
     pub fn apply(&mut self, response: Vec<InstanceInfo>) -> ListingUpdate {
-        let mut news = ListingUpdate::default();
+        let mut update = ListingUpdate::default();
         let mut hosts = Vec::new();
         let mut unreachable = BTreeSet::new();
-        for described in response {
-            let Ok(host) = described.id.parse::<HostId>() else { continue };
-            match described.state.as_str() {
-                "terminated" => news.changed |= self.mark_terminated(host, &described),
-                "pending" | "running" => match described.addresses.of(self.address) {
-                    Some(ip) => hosts.push(self.listed(host, ip, described)),
+        for info in response {
+            let Ok(host) = info.id.parse::<HostId>() else { continue };
+            match info.state.as_str() {
+                "terminated" => update.changed |= self.mark_terminated(host, &info),
+                "pending" | "running" => match info.addresses.get(self.address) {
+                    Some(ip) => hosts.push(self.listed(host, ip, info)),
                     None => {
                         if !self.unreachable.contains(&host) {
-                            news.warnings.push(format!(
+                            update.warnings.push(format!(
                                 "{host} has no {}, so it is not listed: give it one, or set inventory.address",
                                 self.address.display_name()
                             ));
@@ -145,46 +145,46 @@ impl Listing {
         hosts.dedup_by(|a, b| a.host == b.host);
         // Termination is final, even if a stale response lists the instance as running.
         hosts.retain(|listed| !self.terminated.contains_key(&listed.host));
-        news.changed |= hosts != self.hosts;
+        update.changed |= hosts != self.hosts;
         (self.hosts, self.unreachable) = (hosts, unreachable);
-        news
+        update
     }
 
     /// Applies a response to a query by instance id, recording only terminations. The tag query can miss these, because
     /// EC2 may drop a terminated instance's tags first.
     pub fn apply_terminations(&mut self, response: &[InstanceInfo]) -> ListingUpdate {
-        let mut news = ListingUpdate::default();
-        for described in response.iter().filter(|described| described.state == "terminated") {
-            if let Ok(host) = described.id.parse() {
-                news.changed |= self.mark_terminated(host, described);
+        let mut update = ListingUpdate::default();
+        for info in response.iter().filter(|info| info.state == "terminated") {
+            if let Ok(host) = info.id.parse() {
+                update.changed |= self.mark_terminated(host, info);
             }
         }
-        news
+        update
     }
 
-    fn listed(&self, host: HostId, ip: IpAddr, described: InstanceInfo) -> Listed {
-        Listed {
+    fn listed(&self, host: HostId, ip: IpAddr, info: InstanceInfo) -> ListedHost {
+        ListedHost {
             host,
             address: SocketAddr::new(ip, self.port),
-            zone: described.zone,
-            launched: described.launched_secs,
+            zone: info.zone,
+            launched: info.launched_secs,
             state: ListedState::Present,
         }
     }
 
     /// Returns whether the termination was newly recorded.
-    fn mark_terminated(&mut self, host: HostId, described: &InstanceInfo) -> bool {
-        if self.terminated.contains_key(&host) || MAX_TERMINATED <= self.terminated.len() {
+    fn mark_terminated(&mut self, host: HostId, info: &InstanceInfo) -> bool {
+        if self.terminated.contains_key(&host) || self.terminated.len() >= MAX_TERMINATED {
             return false;
         }
         // A terminated instance has no address, so keep the last known one.
         let last = self.hosts.iter().find(|listed| listed.host == host).map(|listed| listed.address);
         let unspecified = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), self.port);
-        let listed = Listed {
+        let listed = ListedHost {
             host: host.clone(),
             address: last.unwrap_or(unspecified),
-            zone: described.zone.clone(),
-            launched: described.launched_secs,
+            zone: info.zone.clone(),
+            launched: info.launched_secs,
             state: ListedState::Terminated,
         };
         self.hosts.retain(|listed| listed.host != host);
@@ -262,7 +262,7 @@ mod tests {
         let gone = [("i-a".to_owned(), ListedState::Terminated)];
         assert_eq!(names(&listing), gone);
         assert_eq!(listing.all()[0].address, "10.0.0.1:7100".parse().unwrap(), "last known address");
-        assert!(!listing.apply(vec![]).changed, "forgotten");
+        assert!(!listing.apply(vec![]).changed, "empty response");
         assert_eq!(names(&listing), gone);
         assert!(!listing.apply(vec![instance("i-a", "running", "10.0.0.1", 1)]).changed, "stale response");
         assert_eq!(names(&listing), gone);

@@ -47,7 +47,7 @@ impl Location {
         if let Some(endpoint) = endpoint {
             return format!("{}/{bucket}/{key}", endpoint.trim_end_matches('/'));
         }
-        let domain = DOMAINS.iter().find(|(begin, _)| region.starts_with(begin));
+        let domain = DOMAINS.iter().find(|(prefix, _)| region.starts_with(prefix));
         let domain = domain.map_or("amazonaws.com", |(_, domain)| domain);
         let service = if variant.fips { "s3-fips" } else { "s3" };
         let stack = if variant.dual_stack { ".dualstack" } else { "" };
@@ -147,8 +147,8 @@ mod tests {
             location("releases").url("eu-west-1", both, None),
             "https://releases.s3-fips.dualstack.eu-west-1.amazonaws.com/web/a%20b%2Bc"
         );
-        let below = location("releases").url("eu-west-1", both, Some("http://127.0.0.1:1/"));
-        assert_eq!(below, "http://127.0.0.1:1/releases/web/a%20b%2Bc");
+        let overridden = location("releases").url("eu-west-1", both, Some("http://127.0.0.1:1/"));
+        assert_eq!(overridden, "http://127.0.0.1:1/releases/web/a%20b%2Bc");
     }
 
     #[test]

@@ -164,8 +164,8 @@ pub fn policy() -> String {
         )
     };
     let statement = |statement: Statement| {
-        let own = Action::ALL.into_iter().filter(|action| action.statement() == statement);
-        let permissions: Vec<&str> = own.map(Action::permission).collect();
+        let actions = Action::ALL.into_iter().filter(|action| action.statement() == statement);
+        let permissions: Vec<&str> = actions.map(Action::permission).collect();
         text(&format!("{statement:?}"), &permissions, statement.resource())
     };
     // S3 calls KMS on behalf of the role.
@@ -194,9 +194,9 @@ mod tests {
             "secretsmanager:Get",
             "cloudwatch:",
         ];
-        let named: usize = services.into_iter().map(|of| policy.matches(of).count()).sum();
+        let mentions: usize = services.into_iter().map(|prefix| policy.matches(prefix).count()).sum();
         // Two resource ARNs also contain a service prefix.
-        assert_eq!(named, Action::ALL.len() + 2);
+        assert_eq!(mentions, Action::ALL.len() + 2);
     }
 
     #[test]

@@ -18,7 +18,7 @@ pub const MAX_WAIT: Duration = Duration::from_secs(3);
 #[derive(Debug)]
 pub struct Bucket {
     /// The time at which the bucket is full again.
-    due: Duration,
+    full_at: Duration,
     /// The time to refill one token.
     refill_interval: Duration,
     /// The time to refill a whole burst.
@@ -36,29 +36,29 @@ impl Bucket {
     #[must_use]
     pub fn new(calls_per_second: u32, burst: u32) -> Self {
         let refill_interval = Duration::from_secs(1) / calls_per_second.max(1);
-        Self { due: Duration::ZERO, refill_interval, burst_window: refill_interval * burst.max(1) }
+        Self { full_at: Duration::ZERO, refill_interval, burst_window: refill_interval * burst.max(1) }
     }
 
     /// Reserves a token and returns how long to wait for it. Returns `None` and reserves nothing if the wait would exceed
     /// [`MAX_WAIT`]. `now` must be monotonic.
     pub fn take(&mut self, now: Duration) -> Option<Duration> {
         let wait = self.wait(now);
-        if MAX_WAIT < wait {
+        if wait > MAX_WAIT {
             return None;
         }
-        self.due = self.due.max(now) + self.refill_interval;
+        self.full_at = self.full_at.max(now) + self.refill_interval;
         Some(wait)
     }
 
     /// The time until the next token is available.
     fn wait(&self, now: Duration) -> Duration {
-        // Add the burst window to `now`, because subtracting it from `due` could underflow.
-        (self.due.max(now) + self.refill_interval).saturating_sub(now + self.burst_window)
+        // Add the burst window to `now`, because subtracting it from the refill time could underflow.
+        (self.full_at.max(now) + self.refill_interval).saturating_sub(now + self.burst_window)
     }
 
     /// Discards the burst, so that no token is available before `time`.
     fn empty_until(&mut self, time: Duration) {
-        self.due = self.due.max(time + self.burst_window - self.refill_interval);
+        self.full_at = self.full_at.max(time + self.burst_window - self.refill_interval);
     }
 }
 
@@ -103,8 +103,8 @@ impl PollSchedule {
             0 => self.pause,
             failures => (MIN_POLL_INTERVAL * 2_u32.saturating_pow(failures.min(16))).min(MAX_BACKOFF),
         };
-        let share = DELAY_PER_POLLER * u32::try_from(pollers).unwrap_or(u32::MAX);
-        (backoff + share).mul_f64(0.8 + 0.4 * jitter.clamp(0.0, 1.0))
+        let fleet_delay = DELAY_PER_POLLER * u32::try_from(pollers).unwrap_or(u32::MAX);
+        (backoff + fleet_delay).mul_f64(0.8 + 0.4 * jitter.clamp(0.0, 1.0))
     }
 }
 
@@ -118,11 +118,11 @@ mod tests {
 
     /// Returns the earliest times at which the bucket allows calls requested at the `wanted` times.
     fn call_times(bucket: &mut Bucket, wanted: impl IntoIterator<Item = Duration>) -> Vec<Duration> {
-        let mut free = Duration::ZERO;
+        let mut next_free = Duration::ZERO;
         let call = |at: Duration| {
-            let now = at.max(free);
-            free = now + bucket.take(now)?;
-            Some(free)
+            let now = at.max(next_free);
+            next_free = now + bucket.take(now)?;
+            Some(next_free)
         };
         wanted.into_iter().filter_map(call).collect()
     }
@@ -187,8 +187,11 @@ mod tests {
             |outcome, pollers| PollSchedule::new(poll).next(outcome, pollers, 0.0).as_secs_f64();
         for hosts in [1, 3, 40, 500, 5_000] {
             for outcome in [PollOutcome::Changed, PollOutcome::Same, PollOutcome::Failed] {
-                let together = hosts as f64 / min_interval(outcome, hosts);
-                assert!(together < 1.0, "{hosts} hosts make {together} calls a second: {outcome:?}");
+                let combined_rate = hosts as f64 / min_interval(outcome, hosts);
+                assert!(
+                    combined_rate < 1.0,
+                    "{hosts} hosts make {combined_rate} calls a second: {outcome:?}"
+                );
             }
         }
         assert!(1.0 / min_interval(PollOutcome::Changed, 0) < 1.0, "the leader, at its fastest");

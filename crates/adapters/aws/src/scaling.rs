@@ -10,7 +10,7 @@ pub const TAG: &str = "aws:autoscaling:groupName";
 const TERMINATING: &str = "autoscaling:EC2_INSTANCE_TERMINATING";
 const LAUNCHING: &str = "autoscaling:EC2_INSTANCE_LAUNCHING";
 /// The agent handles the hook whose name contains this string.
-const OURS: &str = "deployinator";
+const HOOK_NAME_MARKER: &str = "deployinator";
 
 /// A lifecycle hook. An instance waits until the hook is completed or times out.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub struct Hook {
 impl Hook {
     /// The heartbeat interval: half the timeout, which leaves time for a retry.
     #[must_use]
-    pub fn pause(&self) -> Duration {
+    pub fn heartbeat_interval(&self) -> Duration {
         // AWS requires a timeout of at least 30 s.
         (self.timeout / 2).max(Duration::from_secs(1))
     }
@@ -35,13 +35,13 @@ impl Hook {
 /// on the instance.
 #[must_use]
 pub fn agent_hook(hooks: &[Hook]) -> Option<&Hook> {
-    hooks.iter().find(|hook| hook.transition == TERMINATING && hook.name.contains(OURS))
+    hooks.iter().find(|hook| hook.transition == TERMINATING && hook.name.contains(HOOK_NAME_MARKER))
 }
 
 /// Finds the agent's launch hook by name.
 #[must_use]
 pub fn launch_hook(hooks: &[Hook]) -> Option<&Hook> {
-    hooks.iter().find(|hook| hook.transition == LAUNCHING && hook.name.contains(OURS))
+    hooks.iter().find(|hook| hook.transition == LAUNCHING && hook.name.contains(HOOK_NAME_MARKER))
 }
 
 /// Whether the error means that no lifecycle action is active. Either the action has completed or timed out, or it has
@@ -59,8 +59,8 @@ pub fn hook_warning(group: &str, hooks: &[Hook]) -> Option<String> {
         return None;
     }
     Some(format!(
-        "Auto Scaling group {group} has no termination hook with {OURS} in its name, so this host may be terminated before it has drained: aws autoscaling \
-         put-lifecycle-hook --auto-scaling-group-name '{group}' --lifecycle-hook-name {OURS} --lifecycle-transition \
+        "Auto Scaling group {group} has no termination hook with {HOOK_NAME_MARKER} in its name, so this host may be terminated before it has drained: aws autoscaling \
+         put-lifecycle-hook --auto-scaling-group-name '{group}' --lifecycle-hook-name {HOOK_NAME_MARKER} --lifecycle-transition \
          {TERMINATING} --heartbeat-timeout 300"
     ))
 }
@@ -79,11 +79,11 @@ pub fn health_check_warning(group: &str, health_check_type: &str) -> Option<Stri
 /// Warns if `cluster.bootstrap_expect` is not a majority of the group.
 #[must_use]
 pub fn bootstrap_size_warning(group: &str, size: usize, expected: usize) -> Option<String> {
-    let least = size / 2 + 1;
-    (expected < least).then(|| {
+    let majority = size / 2 + 1;
+    (expected < majority).then(|| {
         format!(
             "cluster.bootstrap_expect is {expected}, and Auto Scaling group {group} has {size} hosts: they could form two clusters; before they form the first \
-             one, set it to {least} to {size}, which is more than half of them"
+             one, set it to {majority} to {size}, which is more than half of them"
         )
     })
 }

@@ -25,7 +25,7 @@ pub use inventory::Ec2Inventory;
 pub use object::Object;
 pub use scaling::ScalingGroup;
 pub use secrets::Secrets;
-pub use sweep::Swept;
+pub use sweep::SweepReport;
 pub use targets::TargetGroups;
 
 use std::{
@@ -115,7 +115,7 @@ impl Session {
     ///
     /// # Errors
     /// The endpoint is not a valid URL.
-    pub fn on_instance_of(self, endpoint: &str) -> Result<Self, IdentityError> {
+    pub fn with_metadata_endpoint(self, endpoint: &str) -> Result<Self, IdentityError> {
         Ok(Self { instance: Some(MetadataClient::at(endpoint)?), ..self })
     }
 
@@ -184,7 +184,7 @@ impl Api {
     }
 
     /// Whether this error should invalidate the cached credentials.
-    fn is_due(&self, renewal: &Mutex<Renewal>, error: &CallError) -> bool {
+    fn is_renewal_due(&self, renewal: &Mutex<Renewal>, error: &CallError) -> bool {
         renewal.lock().unwrap_or_else(PoisonError::into_inner).is_due(error, self.started.elapsed())
     }
 
@@ -201,7 +201,7 @@ impl Api {
         let call = Box::pin(call);
         let response =
             self.rate_limited(action, async { call.await.map_err(|error| convert_error(&error)) }).await;
-        if response.as_ref().is_err_and(|failure| self.is_due(&self.renewal, failure)) {
+        if response.as_ref().is_err_and(|failure| self.is_renewal_due(&self.renewal, failure)) {
             self.identity_cache.clear();
         }
         response
@@ -213,8 +213,8 @@ impl Api {
         action: Action,
         call: impl Future<Output = Result<T, CallError>>,
     ) -> Result<T, CallError> {
-        let turn = self.bucket.lock().unwrap_or_else(PoisonError::into_inner).take(self.started.elapsed());
-        tokio::time::sleep(turn.ok_or(CallError::RateLimited)?).await;
+        let delay = self.bucket.lock().unwrap_or_else(PoisonError::into_inner).take(self.started.elapsed());
+        tokio::time::sleep(delay.ok_or(CallError::RateLimited)?).await;
         with_timeout(action, call).await
     }
 }
@@ -265,8 +265,8 @@ fn root_cause<'e>(error: &'e (dyn Error + 'static)) -> &'e (dyn Error + 'static)
 fn causes<'e>(error: &'e (dyn Error + 'static)) -> impl Iterator<Item = &'e (dyn Error + 'static)> {
     let mut next = Some(error);
     std::iter::from_fn(move || {
-        let now = next?;
-        next = now.source();
-        Some(now)
+        let current = next?;
+        next = current.source();
+        Some(current)
     })
 }

@@ -67,7 +67,8 @@ impl Client {
         if !is_group_name(group) {
             return Err(InvalidConfig::Group(group.to_owned()));
         }
-        // Use no proxy, because the balancer is on the fleet's network. Reset on close, because it is polled often.
+        // Use no proxy, because the balancer is on the fleet's network. Close connections with a TCP reset, because
+        // frequent polling would otherwise leave many sockets in TIME_WAIT.
         let http = httpclient::Client::new().direct().reset_on_close();
         Ok(Self { authority: authority.to_owned(), group: group.to_owned(), http })
     }
@@ -114,8 +115,8 @@ impl Client {
         path: &str,
         body: &impl Serialize,
     ) -> Result<T, Fault> {
-        let done = self.exchange(method, path, body).await;
-        done.map_err(|error| Fault::new(error.kind(), format!("{verb} target group {}", self.group), error))
+        let result = self.exchange(method, path, body).await;
+        result.map_err(|error| Fault::new(error.kind(), format!("{verb} target group {}", self.group), error))
     }
 
     async fn exchange<T: DeserializeOwned>(

@@ -103,7 +103,7 @@ pub struct Counters {
     pub no_answer: u64,
     /// The target disconnected during the response body, so the caller's connection was closed.
     pub broken_answer: u64,
-    /// Still in flight when the target was removed.
+    /// Requests that were aborted because they were still in flight when the target was removed.
     pub cut: u64,
     /// The caller disconnected. Not counted as a failure.
     pub caller_gone: u64,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use httpclient::{Limits, Response};
 use ports::{
     Fault, FaultKind,
-    origin::{Body, Bytes, Head, Opened, Resume},
+    origin::{Body, Bytes, Head, OpenArchive, Resume},
 };
 
 use crate::http::Http;
@@ -25,7 +25,7 @@ impl Http {
     ///
     /// # Errors
     /// The server does not answer in time, or does not return the archive.
-    pub async fn open(&self, resume: Option<&Resume>) -> Result<Opened<ArchiveBody>, Fault> {
+    pub async fn open(&self, resume: Option<&Resume>) -> Result<OpenArchive<ArchiveBody>, Fault> {
         let mut request = self.request();
         if let Some(resume) = resume {
             // No `If-Range`: a mirror with a different ETag would restart the download. The length and digest checks
@@ -40,7 +40,10 @@ impl Http {
         let response = self.client.send(request, limits).await.map_err(|error| self.request_fault(error))?;
         let head = Head::read(response.status().as_u16(), |name| response.header(name));
         let head = head.map_err(|(kind, cause)| self.fault(kind, cause))?;
-        Ok(Opened { head, body: ArchiveBody { response: Box::new(response), attempted: self.attempted() } })
+        Ok(OpenArchive {
+            head,
+            body: ArchiveBody { response: Box::new(response), attempted: self.attempted() },
+        })
     }
 }
 
@@ -54,7 +57,7 @@ impl Body for ArchiveBody {
 
 #[cfg(test)]
 mod tests {
-    use ports::{channel::Web, fault::Chain};
+    use ports::{channel::HttpUrl, fault::Chain};
     use tokio::{
         io::{AsyncReadExt as _, AsyncWriteExt as _},
         net::TcpListener,
@@ -63,20 +66,20 @@ mod tests {
     use super::*;
 
     /// Serves one response. The task returns the request that it received.
-    async fn serve(answer: &str) -> (Http, tokio::task::JoinHandle<String>) {
+    async fn serve(response: &str) -> (Http, tokio::task::JoinHandle<String>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let authority = listener.local_addr().unwrap().to_string();
-        let answer = answer.to_owned();
-        let served = tokio::spawn(async move {
+        let response = response.to_owned();
+        let server = tokio::spawn(async move {
             let (mut stream, _) = listener.accept().await.unwrap();
             let mut request = Vec::new();
             while !request.ends_with(b"\r\n\r\n") {
                 request.push(stream.read_u8().await.unwrap());
             }
-            stream.write_all(answer.as_bytes()).await.unwrap();
+            stream.write_all(response.as_bytes()).await.unwrap();
             String::from_utf8(request).unwrap()
         });
-        (Http::plain(&Web { authority, path: "/a.tar.zst".into() }), served)
+        (Http::plain(&HttpUrl { authority, path: "/a.tar.zst".into() }), server)
     }
 
     async fn read(mut body: ArchiveBody) -> Result<Vec<u8>, Fault> {
@@ -89,26 +92,28 @@ mod tests {
 
     #[tokio::test]
     async fn resume_sends_range_without_if_range() {
-        let (http, served) = serve("HTTP/1.1 200 OK\r\netag: \"1\"\r\ncontent-length: 4\r\n\r\nab").await;
+        let (http, server) = serve("HTTP/1.1 200 OK\r\netag: \"1\"\r\ncontent-length: 4\r\n\r\nab").await;
         let opened = http.open(None).await.unwrap();
         assert_eq!(opened.head, Head { from: 0, length: Some(4), tag: Some("\"1\"".into()), encoding: None });
-        assert_eq!(read(opened.body).await.unwrap_err().kind, FaultKind::Transient, "it was cut off");
-        let request = served.await.unwrap();
+        assert_eq!(read(opened.body).await.unwrap_err().kind, FaultKind::Transient, "truncated body");
+        let request = server.await.unwrap();
         assert!(!request.contains("range") && request.contains("accept-encoding: identity\r\n"), "{request}");
         let rest = "HTTP/1.1 206 Partial\r\ncontent-range: bytes 2-3/4\r\ncontent-length: 2\r\n\r\ncd";
-        let (http, served) = serve(rest).await;
+        let (http, server) = serve(rest).await;
         let opened = http.open(Some(&Resume { from: 2, tag: Some("\"1\"".into()) })).await.unwrap();
         assert_eq!((opened.head.from, opened.head.length), (2, Some(4)));
         assert_eq!(read(opened.body).await.unwrap(), b"cd");
-        let request = served.await.unwrap();
+        let request = server.await.unwrap();
         assert!(request.contains("range: bytes=2-\r\n") && !request.contains("if-range"), "{request}");
     }
 
     #[tokio::test]
     async fn first_byte_may_exceed_connect_timeout() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut http =
-            Http::plain(&Web { authority: listener.local_addr().unwrap().to_string(), path: "/a".into() });
+        let mut http = Http::plain(&HttpUrl {
+            authority: listener.local_addr().unwrap().to_string(),
+            path: "/a".into(),
+        });
         http.connect_timeout = Duration::from_secs(1);
         let slow = async {
             let (mut stream, _) = listener.accept().await.unwrap();
@@ -122,7 +127,7 @@ mod tests {
 
     #[tokio::test]
     async fn not_found_error_suggests_a_fix() {
-        let (http, _served) = serve("HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n").await;
+        let (http, _server) = serve("HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n").await;
         let fault = http.open(None).await.unwrap_err();
         assert_eq!(fault.kind, FaultKind::Permanent);
         let message = Chain(&fault).to_string();

@@ -62,7 +62,7 @@ impl Channel for File {
             Ok(Ok(bytes)) => Ok(Poll::Content(Content { bytes, tag: None })),
             Ok(Err(error)) if error.kind() == ErrorKind::NotFound => Ok(Poll::NotFound),
             Ok(Err(error)) => Err(Fault::new(FaultKind::Transient, attempted, error)),
-            Err(ended) => Err(Fault::new(FaultKind::Transient, attempted, ended)),
+            Err(join_error) => Err(Fault::new(FaultKind::Transient, attempted, join_error)),
         }
     }
 }

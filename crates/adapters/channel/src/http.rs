@@ -6,12 +6,13 @@ use httpclient::{Client, Limits, Request, Url};
 use model::output::redact;
 use ports::{
     Channel, Fault, FaultKind,
-    channel::{Content, Headers, LIMIT_BYTES, Poll, Web},
+    channel::{Content, Headers, HttpUrl, LIMIT_BYTES, Poll},
 };
 
 use crate::redirects::{Redirects, is_plaintext};
 
-/// Timeout for reading a whole pointer. A serverless function or a proxy may need many seconds to wake.
+/// Timeout for reading a channel's whole content, which is a pointer to a release. A serverless function or a proxy may
+/// need many seconds for a cold start.
 pub const POINTER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for connecting to download an archive.
 const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -32,17 +33,17 @@ pub struct Http {
 impl Http {
     /// Creates a client for an `http://` address.
     #[must_use]
-    pub fn plain(address: &Web) -> Self {
+    pub fn plain(address: &HttpUrl) -> Self {
         Self::new("http", address, HTTP_TIMEOUT)
     }
 
     /// Creates a client for an `https://` address.
     #[must_use]
-    pub fn tls(address: &Web) -> Self {
+    pub fn tls(address: &HttpUrl) -> Self {
         Self::new("https", address, HTTPS_TIMEOUT)
     }
 
-    fn new(scheme: &str, Web { authority, path }: &Web, connect_timeout: Duration) -> Self {
+    fn new(scheme: &str, HttpUrl { authority, path }: &HttpUrl, connect_timeout: Duration) -> Self {
         let url = format!("{scheme}://{authority}{path}");
         let client = Client::new().follow_redirects(MAX_REDIRECTS);
         Self { client, connect_timeout, url, headers: Headers::default() }
@@ -69,6 +70,7 @@ impl Http {
             .headers(self.headers.0.iter().map(|(name, value)| (&**name, &**value)))
     }
 
+    /// Describes the attempted operation, for error messages.
     pub(crate) fn attempted(&self) -> String {
         format!("read {}", redact(&self.url))
     }
@@ -89,8 +91,8 @@ impl Http {
 
 #[ports::async_trait]
 impl Channel for Http {
-    async fn poll(&self, known: Option<&str>) -> Result<Poll, Fault> {
-        let request = self.request().headers(known.map(|tag| ("if-none-match", tag)));
+    async fn poll(&self, known_tag: Option<&str>) -> Result<Poll, Fault> {
+        let request = self.request().headers(known_tag.map(|tag| ("if-none-match", tag)));
         let limits = Limits { total: Some(POINTER_TIMEOUT), ..Limits::default() };
         let mut response =
             self.client.send(request, limits).await.map_err(|error| self.request_fault(error))?;
@@ -125,7 +127,7 @@ mod tests {
     async fn serve(responses: Vec<String>) -> (Http, tokio::task::JoinHandle<Vec<String>>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let authority = listener.local_addr().unwrap().to_string();
-        let served = tokio::spawn(async move {
+        let server = tokio::spawn(async move {
             let mut requests = Vec::new();
             for response in responses {
                 let (mut stream, _) = listener.accept().await.unwrap();
@@ -138,7 +140,7 @@ mod tests {
             }
             requests
         });
-        (Http::plain(&Web { authority, path: "/web?a=b".into() }), served)
+        (Http::plain(&HttpUrl { authority, path: "/web?a=b".into() }), server)
     }
 
     fn response(status: &str, headers: &str, body: &str) -> String {
@@ -148,8 +150,10 @@ mod tests {
     #[tokio::test]
     async fn poll_waits_for_slow_server() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let channel =
-            Http::plain(&Web { authority: listener.local_addr().unwrap().to_string(), path: "/a".into() });
+        let channel = Http::plain(&HttpUrl {
+            authority: listener.local_addr().unwrap().to_string(),
+            path: "/a".into(),
+        });
         let slow = async {
             let (mut stream, _) = listener.accept().await.unwrap();
             stream.read_u8().await.unwrap();
@@ -165,7 +169,7 @@ mod tests {
 
     #[tokio::test]
     async fn poll_sends_etag_in_if_none_match() {
-        let (channel, served) = serve(vec![
+        let (channel, server) = serve(vec![
             response("200 OK", "etag: \"1\"\r\n", "/a\n"),
             "HTTP/1.1 304 Not Modified\r\n\r\n".into(),
             response("404 Not Found", "", "none"),
@@ -180,14 +184,14 @@ mod tests {
             channel.poll(None).await.unwrap(),
             Poll::Content(Content { bytes: Vec::new(), tag: None })
         );
-        let requests = served.await.unwrap();
+        let requests = server.await.unwrap();
         assert!(requests[0].starts_with("GET /web?a=b HTTP/1.1\r\n"), "{}", requests[0]);
         assert!(!requests[0].contains("if-none-match") && requests[1].contains("if-none-match: \"1\"\r\n"));
     }
 
     #[tokio::test]
     async fn errors_have_expected_kind_and_message() {
-        let (channel, _served) = serve(vec![
+        let (channel, _server) = serve(vec![
             response("301 Moved Permanently", "", ""),
             response("403 Forbidden", "", "no"),
             response("429 Too Many Requests", "", ""),
@@ -212,19 +216,19 @@ mod tests {
     async fn each_poll_follows_up_to_five_redirects() {
         let moved = response("302 Found", "location: /next\r\n", "");
         let responses = [vec![moved.clone(); 5], vec![response("200 OK", "", "/a")], vec![moved; 6]];
-        let (channel, served) = serve(responses.concat()).await;
+        let (channel, server) = serve(responses.concat()).await;
         let content = Content { bytes: b"/a".to_vec(), tag: None };
         assert_eq!(channel.poll(None).await.unwrap(), Poll::Content(content));
         let fault = channel.poll(None).await.unwrap_err();
         assert_eq!(fault.kind, FaultKind::Permanent);
         assert!(Chain(&fault).to_string().contains("too many redirects"), "{}", Chain(&fault));
-        assert!(served.await.unwrap()[6].starts_with("GET /web?a=b "));
+        assert!(server.await.unwrap()[6].starts_with("GET /web?a=b "));
     }
 
     #[tokio::test]
     async fn oversized_response_is_truncated() {
         let long = "a".repeat(LIMIT_BYTES * 3);
-        let (channel, _served) = serve(vec![response("200 OK", "", &long)]).await;
+        let (channel, _server) = serve(vec![response("200 OK", "", &long)]).await;
         let Poll::Content(content) = channel.poll(None).await.unwrap() else { panic!("expected content") };
         assert_eq!(content.bytes.len(), LIMIT_BYTES + 1);
     }
@@ -235,7 +239,7 @@ mod tests {
         let authority = listener.local_addr().unwrap().to_string();
         drop(listener);
         let fault =
-            Http::plain(&Web { authority, path: "/?token=secret".into() }).poll(None).await.unwrap_err();
+            Http::plain(&HttpUrl { authority, path: "/?token=secret".into() }).poll(None).await.unwrap_err();
         assert_eq!(fault.kind, FaultKind::Transient);
         let text = Chain(&fault).to_string();
         assert!(text.contains("/?redacted: connect to ") && !text.contains("secret"), "{text}");

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fmt::Write as _};
 
-use model::{fleet::Provenance, text::NotText};
+use model::{fleet::Provenance, text::DecodeError};
 use ports::channel::LIMIT_BYTES;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
@@ -29,7 +29,7 @@ pub enum InvalidPointer {
     Empty,
     /// The text encoding is not recognised.
     #[error("it {0}")]
-    Encoding(NotText),
+    Encoding(DecodeError),
     #[error("it has more than one line and is not JSON; put one store path in it, or JSON with \"path\"")]
     MultipleLines,
     /// The JSON is malformed or has the wrong shape.
@@ -78,7 +78,7 @@ impl Pointer {
     /// # Errors
     /// See [`InvalidPointer`].
     pub fn read(content: &[u8]) -> Result<Self, InvalidPointer> {
-        if LIMIT_BYTES < content.len() {
+        if content.len() > LIMIT_BYTES {
             return Err(InvalidPointer::TooLong);
         }
         let text = model::text::decode(content).map_err(InvalidPointer::Encoding)?;
@@ -106,7 +106,7 @@ impl Pointer {
         if pointer.source.is_empty() {
             return Err(InvalidPointer::Empty);
         }
-        if SOURCE_LIMIT_BYTES < pointer.source.len() || pointer.source.contains(char::is_control) {
+        if pointer.source.len() > SOURCE_LIMIT_BYTES || pointer.source.contains(char::is_control) {
             return Err(InvalidPointer::Path);
         }
         Ok(pointer)
@@ -115,7 +115,7 @@ impl Pointer {
 
 /// A fingerprint of a channel's content, ignoring leading and trailing whitespace.
 #[must_use]
-pub fn mark(content: &[u8]) -> String {
+pub fn fingerprint(content: &[u8]) -> String {
     let digest = Sha256::digest(content.trim_ascii());
     digest.iter().fold(String::new(), |mut text, byte| {
         let _ = write!(text, "{byte:02x}");
@@ -179,9 +179,10 @@ mod tests {
     #[test]
     fn accepts_utf16_bom_and_crlf() {
         let content = format!("{{\"path\": \"{PATH}\",\r\n \"author\": null, \"run\": null}}\r\n");
-        let marked = format!("\u{feff}{content}");
-        let utf16: Vec<u8> = marked.encode_utf16().flat_map(u16::to_be_bytes).collect();
-        for content in [content.as_bytes(), marked.as_bytes(), &utf16, format!("\u{feff}{PATH}\n").as_bytes()]
+        let with_bom = format!("\u{feff}{content}");
+        let utf16: Vec<u8> = with_bom.encode_utf16().flat_map(u16::to_be_bytes).collect();
+        for content in
+            [content.as_bytes(), with_bom.as_bytes(), &utf16, format!("\u{feff}{PATH}\n").as_bytes()]
         {
             let Pointer { source, provenance } = Pointer::read(content).unwrap();
             assert_eq!((source.as_str(), provenance.is_empty()), (PATH, true), "{content:x?}");
@@ -231,9 +232,9 @@ mod tests {
     }
 
     #[test]
-    fn mark_ignores_trailing_newline() {
-        assert_eq!(mark(b"/a\n"), mark(b"/a"));
-        assert_ne!(mark(b"/a"), mark(b"/b"));
-        assert_eq!(mark(b"").len(), 64);
+    fn fingerprint_ignores_trailing_newline() {
+        assert_eq!(fingerprint(b"/a\n"), fingerprint(b"/a"));
+        assert_ne!(fingerprint(b"/a"), fingerprint(b"/b"));
+        assert_eq!(fingerprint(b"").len(), 64);
     }
 }

@@ -11,7 +11,8 @@ pub struct Redirects {
     pub allows_plaintext: bool,
     /// The target must be within the `sources` of each of these services.
     pub sources: Vec<(ServiceName, Vec<String>)>,
-    /// The `url` of the entry of `store.headers` that supplied the request's headers.
+    /// The URL prefix for which the request's headers are configured in `store.headers`. The headers are only forwarded
+    /// to redirect targets under this prefix.
     pub headers_url: Option<String>,
 }
 

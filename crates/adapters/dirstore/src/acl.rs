@@ -19,7 +19,7 @@ const GROUP: (u16, u32) = (4, NO_ID);
 const MASK: (u16, u32) = (16, NO_ID);
 const OTHERS: (u16, u32) = (32, NO_ID);
 
-/// Permissions by tag and id, which is the order that the kernel requires.
+/// Permission bits, keyed by entry tag and user or group id. The kernel requires the entries in this key order.
 pub(crate) struct Acl(BTreeMap<(u16, u32), u8>);
 
 impl Acl {
@@ -64,10 +64,10 @@ pub(crate) fn denied(path: &Path) -> io::Result<BTreeSet<u32>> {
         .collect())
 }
 
-/// Replaces the users that may not enter a directory. An entry by which an operator has admitted a user stays.
+/// Replaces the set of users that are denied access to a directory. Keeps any access that an operator has granted.
 ///
 /// # Errors
-/// The ACL cannot be changed, or the file system has none.
+/// The ACL cannot be changed, or the file system does not support ACLs.
 pub fn deny(path: &Path, users: &BTreeSet<u32>) -> io::Result<()> {
     let mut acl = Acl::read(path)?;
     let before = acl.encode();

@@ -30,7 +30,7 @@ pub use self::{
 type Digest = [u8; 32];
 
 /// Separates an address from an explicit digest.
-const BESIDE: &str = "#sha256=";
+const DIGEST_SEPARATOR: &str = "#sha256=";
 /// Query parameters that carry credentials.
 const CREDENTIAL_PARAMETERS: [&str; 5] = ["x-amz-signature", "x-goog-signature", "signature", "sig", "token"];
 
@@ -44,7 +44,7 @@ pub struct Archive {
 impl Archive {
     /// Whether `source` is an archive URL rather than a directory.
     #[must_use]
-    pub fn is_named(source: &str) -> bool {
+    pub fn is_url(source: &str) -> bool {
         ["s3://", "https://", "http://"].iter().any(|kind| source.starts_with(kind))
     }
 
@@ -53,13 +53,13 @@ impl Archive {
     /// # Errors
     /// The address is invalid or contains credentials, or the digest is missing or invalid.
     pub fn read(source: &str) -> Result<Self, String> {
-        let (address, explicit) = match source.split_once(BESIDE) {
+        let (address, explicit) = match source.split_once(DIGEST_SEPARATOR) {
             Some((address, digest)) => (address, Some(digest)),
             None => (source, None),
         };
         if is_signed(address) {
-            let words = "its address contains a signature or a token, which expires and would be visible to all users: use an address without one, and set store.headers if hosts must authenticate";
-            return Err(words.to_owned());
+            let message = "its address contains a signature or a token, which expires and would be visible to all users: use an address without one, and set store.headers if hosts must authenticate";
+            return Err(message.to_owned());
         }
         let address: Address = address.parse().map_err(|error| format!("its address {error}"))?;
         let sha256 = match explicit {
@@ -75,7 +75,7 @@ impl Archive {
     /// Appends a digest to an address, in the format that [`Self::read`] accepts.
     #[must_use]
     pub fn with_digest(address: &str, sha256: &str) -> String {
-        format!("{address}{BESIDE}{sha256}")
+        format!("{address}{DIGEST_SEPARATOR}{sha256}")
     }
 }
 

@@ -16,8 +16,8 @@ const NAME: &str = "security.capability";
 /// Longer than any version of the format.
 const MAX_VALUE_BYTES: usize = 64;
 
-fn of(path: &Path) -> Result<Option<Vec<u8>>, StoreError> {
-    // Only Linux has them. macOS would also report a missing attribute with another error, ENOATTR.
+fn read(path: &Path) -> Result<Option<Vec<u8>>, StoreError> {
+    // Only Linux has file capabilities. macOS would also report a missing attribute with another error, ENOATTR.
     if !cfg!(target_os = "linux") {
         return Ok(None);
     }
@@ -30,12 +30,12 @@ fn of(path: &Path) -> Result<Option<Vec<u8>>, StoreError> {
 }
 
 pub(crate) fn has(path: &Path) -> Result<bool, StoreError> {
-    Ok(of(path)?.is_some())
+    Ok(read(path)?.is_some())
 }
 
 /// Copies capabilities between files. A later write or chown clears them.
 pub(crate) fn copy(from: &Path, to: &Path) -> Result<(), StoreError> {
-    let Some(value) = of(from)? else { return Ok(()) };
+    let Some(value) = read(from)? else { return Ok(()) };
     rustix::fs::lsetxattr(to, NAME, &value, XattrFlags::empty())
         .map_err(|error| StoreError::io("copy file capabilities to", to)(error.into()))
 }
@@ -45,24 +45,24 @@ pub(crate) fn check(root: &Path, entries: &[Entry]) -> Result<(), StoreError> {
     if rustix::process::geteuid().is_root() {
         return Ok(());
     }
-    let way_out =
+    let advice =
         "which only an agent that runs as root can keep; remove them (setcap -r), or run the agent as root";
-    reject_any(root, entries, way_out)
+    reject_any(root, entries, advice)
 }
 
-/// Fails if any executable has capabilities. `way_out` is the advice appended to the error message.
-pub(crate) fn reject_any(root: &Path, entries: &[Entry], way_out: &str) -> Result<(), StoreError> {
+/// Fails if any executable has capabilities. `advice` is appended to the error message.
+pub(crate) fn reject_any(root: &Path, entries: &[Entry], advice: &str) -> Result<(), StoreError> {
     for entry in entries.iter().filter(|entry| matches!(entry.kind, Kind::File { executable: true, .. })) {
-        refuse(&root.join(&entry.path), &entry.path, way_out)?;
+        reject_if_set(&root.join(&entry.path), &entry.path, advice)?;
     }
     Ok(())
 }
 
 /// Fails if `file` has capabilities. `name` is its path in the release.
-pub(crate) fn refuse(file: &Path, name: &Path, way_out: &str) -> Result<(), StoreError> {
-    match of(file)? {
+pub(crate) fn reject_if_set(file: &Path, name: &Path, advice: &str) -> Result<(), StoreError> {
+    match read(file)? {
         Some(_) => {
-            Err(StoreError::InvalidRelease(format!("{} has file capabilities, {way_out}", name.display())))
+            Err(StoreError::InvalidRelease(format!("{} has file capabilities, {advice}", name.display())))
         }
         None => Ok(()),
     }

@@ -15,7 +15,7 @@ pub(crate) struct Entry {
     pub(crate) path: PathBuf,
     pub(crate) kind: Kind,
     /// The permission bits for other users (the last octal digit of the mode).
-    pub(crate) others: u8,
+    pub(crate) other_bits: u8,
 }
 
 impl Entry {
@@ -52,19 +52,20 @@ pub(crate) fn bytes(entries: &[Entry]) -> u64 {
     })
 }
 
-/// Validates the entry points, and returns whether the release has `bin/migrate`. `defines_services` reads its manifest.
-pub(crate) fn migrates(
+/// Validates the entry points, and returns whether the release has `bin/migrate`. The `defines_services` callback
+/// reports whether the release's manifest defines services, in which case `bin/serve` is optional.
+pub(crate) fn check_entry_points(
     entries: &[Entry],
     target: Target,
     defines_services: impl FnOnce() -> Result<bool, String>,
 ) -> Result<bool, String> {
     let has = |path: &str| entries.iter().any(|entry| entry.path == Path::new(path));
-    if program(entries, entry_point(target))?
+    if has_program(entries, entry_point(target))?
         || (target == Target::Service
             && (has(manifest::FILE) || has(ociimage::CONFIG_FILE))
             && defines_services()?)
     {
-        return Ok(target == Target::Service && program(entries, "bin/migrate")?);
+        return Ok(target == Target::Service && has_program(entries, "bin/migrate")?);
     }
     let problem = match target {
         Target::Service if has("bin/apply") => {
@@ -101,7 +102,7 @@ pub(crate) fn entry_point(target: Target) -> &'static str {
 }
 
 /// Whether `path` exists. Fails if it exists but is not an executable file.
-fn program(entries: &[Entry], path: &str) -> Result<bool, String> {
+fn has_program(entries: &[Entry], path: &str) -> Result<bool, String> {
     let Some(entry) = entries.iter().find(|entry| entry.path == Path::new(path)) else { return Ok(false) };
     match entry.kind {
         Kind::File { executable: true, .. } => Ok(true),
@@ -116,7 +117,7 @@ mod tests {
     use super::*;
 
     fn entry(path: &str, kind: Kind) -> Entry {
-        Entry { path: path.into(), kind, others: 5 }
+        Entry { path: path.into(), kind, other_bits: 5 }
     }
 
     fn file(path: &str, executable: bool) -> Entry {
@@ -127,8 +128,8 @@ mod tests {
         entry(path, Kind::Link { target: target.into() })
     }
 
-    fn with(more: Entry) -> Result<bool, String> {
-        migrates(&[file("bin/serve", true), more], Target::Service, || Ok(false))
+    fn migrates_with(extra: Entry) -> Result<bool, String> {
+        check_entry_points(&[file("bin/serve", true), extra], Target::Service, || Ok(false))
     }
 
     #[test]
@@ -142,18 +143,24 @@ mod tests {
             (vec![link("bin/serve", "run")], "bin/serve is a symbolic link"),
             (vec![link("bin", "sbin"), file("sbin/serve", true)], "has no bin/serve"),
         ] {
-            let found = migrates(&entries, Target::Service, || Ok(false)).expect_err(problem);
-            assert!(found.starts_with(problem), "{found}, expected {problem}");
+            let error = check_entry_points(&entries, Target::Service, || Ok(false)).expect_err(problem);
+            assert!(error.starts_with(problem), "{error}, expected {problem}");
         }
     }
 
     #[test]
     fn bin_migrate_may_be_missing_but_not_broken() {
-        assert_eq!(with(file("bin/other", false)), Ok(false));
-        assert_eq!(with(file("bin/migrate", true)), Ok(true));
-        assert!(with(file("bin/migrate", false)).unwrap_err().starts_with("bin/migrate is not executable"));
+        assert_eq!(migrates_with(file("bin/other", false)), Ok(false));
+        assert_eq!(migrates_with(file("bin/migrate", true)), Ok(true));
         assert!(
-            with(link("bin/migrate", "serve")).unwrap_err().starts_with("bin/migrate is a symbolic link")
+            migrates_with(file("bin/migrate", false))
+                .unwrap_err()
+                .starts_with("bin/migrate is not executable")
+        );
+        assert!(
+            migrates_with(link("bin/migrate", "serve"))
+                .unwrap_err()
+                .starts_with("bin/migrate is a symbolic link")
         );
     }
 

@@ -35,8 +35,8 @@ pub(crate) enum StoreError {
     /// A download failed. Displays only the cause, because the caller adds the context.
     #[error("{}", Chain(&*.0.source))]
     Origin(Fault),
-    #[error("{doing} {}", path.display())]
-    Io { doing: &'static str, path: PathBuf, source: io::Error },
+    #[error("{action} {}", path.display())]
+    Io { action: &'static str, path: PathBuf, source: io::Error },
 }
 
 impl From<Fault> for StoreError {
@@ -49,16 +49,16 @@ impl From<ociimage::Error> for StoreError {
     fn from(error: ociimage::Error) -> Self {
         match error {
             ociimage::Error::Invalid(problem) => Self::InvalidRelease(problem),
-            ociimage::Error::Io { path, source } => Self::Io { doing: "read", path, source },
+            ociimage::Error::Io { path, source } => Self::Io { action: "read", path, source },
         }
     }
 }
 
 impl StoreError {
     /// Returns a `map_err` closure that adds the operation and the path.
-    pub(crate) fn io(doing: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
+    pub(crate) fn io(action: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
-        move |source| Self::Io { doing, path, source }
+        move |source| Self::Io { action, path, source }
     }
 
     pub(crate) fn kind(&self) -> FaultKind {

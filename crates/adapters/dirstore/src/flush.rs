@@ -21,31 +21,31 @@ pub(crate) fn flush(folder: &File) -> std::io::Result<()> {
 /// Flushes in the background while a tree is written, so that the final flush is short. It syncs the whole file system,
 /// because an fsync per file would take minutes for many small files.
 pub(crate) struct Flusher {
-    steps: SyncSender<()>,
+    requests: SyncSender<()>,
     thread: JoinHandle<std::io::Result<()>>,
 }
 
 impl Flusher {
     pub(crate) fn begin(root: &Path) -> Result<Self, StoreError> {
         let folder = File::open(root).map_err(StoreError::io("open", root))?;
-        let (steps, taken) = sync_channel(1);
+        let (requests, receiver) = sync_channel(1);
         let thread =
             std::thread::Builder::new().name("flush".into()).spawn(move || -> std::io::Result<()> {
-                for () in taken {
+                for () in receiver {
                     flush(&folder)?;
                 }
                 flush(&folder)
             });
-        Ok(Self { steps, thread: thread.map_err(StoreError::io("flush", root))? })
+        Ok(Self { requests, thread: thread.map_err(StoreError::io("flush", root))? })
     }
 
     /// Requests a flush, unless one is already queued.
     pub(crate) fn request_flush(&self) {
-        let _ = self.steps.try_send(());
+        let _ = self.requests.try_send(());
     }
 
     pub(crate) fn end(self) -> std::io::Result<()> {
-        drop(self.steps);
+        drop(self.requests);
         self.thread
             .join()
             .unwrap_or_else(|_| Err(std::io::Error::other("the worker thread exited unexpectedly")))

@@ -1,6 +1,6 @@
-//! Closes releases to the accounts of services that do not run them, by an ACL on each root.
+//! Denies a service's account access to the releases that it does not run, with an ACL on each release root.
 //!
-//! A new release starts closed to all services, before its first file is written. Staging admits each that uses it.
+//! A new release denies all services before its first file is written. Staging then allows each service that uses it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,12 +12,12 @@ use std::{
 use model::{ReleaseId, ServiceName};
 
 pub use crate::acl::deny;
-use crate::{acl, originals::Originals, uses::Uses};
+use crate::{acl, originals::Originals, usage::ReleaseUsage};
 
-/// An empty directory in the store, whose ACL new releases copy.
+/// An empty directory in the store. Its ACL is copied to the root of each new release.
 const TEMPLATE: &str = ".acl";
 
-/// Keeps an update of all releases from undoing a concurrent admission.
+/// Serializes ACL changes, so that a pass over all releases cannot overwrite the access that `allow` is granting.
 static LOCK: Mutex<()> = Mutex::new(());
 
 /// Exclusive access to the ACLs of a store's releases.
@@ -35,10 +35,10 @@ impl<'a> Isolation<'a> {
     /// For each release, the services that have staged it, with their uids at that time.
     #[must_use]
     pub fn users(&self) -> BTreeMap<ReleaseId, BTreeMap<ServiceName, u32>> {
-        Uses::read(&Originals::uses_in(self.releases)).unwrap_or_default().readers
+        ReleaseUsage::read(&Originals::uses_path_in(self.releases)).unwrap_or_default().readers
     }
 
-    /// Sets the accounts that new releases are closed to.
+    /// Sets the accounts that are denied access to new releases.
     ///
     /// # Errors
     /// The ACL cannot be set.
@@ -52,15 +52,15 @@ impl<'a> Isolation<'a> {
     }
 }
 
-/// Closes the empty root of a new release, which is a temporary directory in the store.
-pub(crate) fn close(releases: &Path, root: &Path) -> io::Result<()> {
+/// Applies the default ACL to the empty root of a new release, which is a temporary directory in the store.
+pub(crate) fn restrict(releases: &Path, root: &Path) -> io::Result<()> {
     match acl::denied(&releases.join(TEMPLATE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         users => deny(root, &users?),
     }
 }
 
-pub(crate) fn admit(root: &Path, user: u32) -> io::Result<()> {
+pub(crate) fn allow(root: &Path, user: u32) -> io::Result<()> {
     let _guard = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     let mut users = acl::denied(root)?;
     users.remove(&user);

@@ -1,7 +1,7 @@
 //! Shares the layers of images between releases, as hard links to one file among the [originals](crate::originals).
 //!
-//! No service can write to a layer, and none runs from it. So a layer has no repair copy, and is hashed only once while
-//! its file stays the same.
+//! Services run from an unpacked copy of the image, and cannot write to the layer files. A layer therefore needs no
+//! separate repair copy, and its hash is cached for as long as the file's metadata is unchanged.
 
 use std::{
     collections::HashMap,
@@ -18,7 +18,7 @@ use crate::{
     read, repair, write,
 };
 
-/// More hashes than any store has layers.
+/// The cache's capacity, which exceeds the number of layers in any store.
 const MAX_HASHES: usize = 4096;
 
 /// A file's device, inode, size and modification time.
@@ -28,13 +28,13 @@ type Version = (u64, u64, u64, i64, i64);
 pub(crate) struct LayerHashes(Mutex<HashMap<Version, FileHash>>);
 
 impl LayerHashes {
-    /// Like [`read::content`].
-    pub(crate) fn of(&self, path: &Path) -> Result<Option<FileHash>, StoreError> {
-        let Ok(found) = path.symlink_metadata() else { return Ok(None) };
-        if let Some(hash) = self.lock().get(&version(&found)) {
+    /// Like [`read::content`], but caches the hash.
+    pub(crate) fn get(&self, path: &Path) -> Result<Option<FileHash>, StoreError> {
+        let Ok(metadata) = path.symlink_metadata() else { return Ok(None) };
+        if let Some(hash) = self.lock().get(&version(&metadata)) {
             return Ok(Some(*hash));
         }
-        Ok(read::content(path)?.inspect(|hash| self.insert(&found, *hash)))
+        Ok(read::content(path)?.inspect(|hash| self.insert(&metadata, *hash)))
     }
 
     /// Records the hashes of a release that was just written to `root`.
@@ -43,21 +43,21 @@ impl LayerHashes {
             root.join(&layer.path)
                 .symlink_metadata()
                 .iter()
-                .for_each(|found| self.insert(found, layer.content));
+                .for_each(|metadata| self.insert(metadata, layer.content));
         }
     }
 
-    /// Call this when a damaged file was found, which may have kept its size and time.
+    /// Clears the cache. Call this after finding a damaged file, because damage need not change the size or the mtime.
     pub(crate) fn clear(&self) {
         self.lock().clear();
     }
 
-    fn insert(&self, found: &Metadata, hash: FileHash) {
+    fn insert(&self, metadata: &Metadata, hash: FileHash) {
         let mut hashes = self.lock();
-        if MAX_HASHES <= hashes.len() {
+        if hashes.len() >= MAX_HASHES {
             hashes.clear();
         }
-        hashes.insert(version(found), hash);
+        hashes.insert(version(metadata), hash);
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<Version, FileHash>> {
@@ -65,31 +65,31 @@ impl LayerHashes {
     }
 }
 
-fn version(found: &Metadata) -> Version {
-    (found.dev(), found.ino(), found.len(), found.mtime(), found.mtime_nsec())
+fn version(metadata: &Metadata) -> Version {
+    (metadata.dev(), metadata.ino(), metadata.len(), metadata.mtime(), metadata.mtime_nsec())
 }
 
 fn layers(listing: &Listing) -> impl Iterator<Item = &ListingEntry> {
-    listing.0.iter().filter(|listed| listing.is_layer(listed))
+    listing.0.iter().filter(|entry| listing.is_layer(entry))
 }
 
-/// Checks that an image has its layers and nothing else. Hosts keep unpacked layers by name, so a wrong name would change
-/// other releases.
+/// Checks that an image release contains all its layers, each named by its hash, and no unexpected files. Hosts cache
+/// unpacked layers by name, so a misnamed layer would corrupt other releases that use that name.
 pub(crate) fn check(root: &Path, listing: &Listing) -> Result<(), StoreError> {
     if !listing.is_image() {
         return Ok(());
     }
-    let is_expected = |listed: &ListingEntry| match listed.mark {
-        EntryTag::Directory => listed.path == Path::new(ociimage::LAYERS_DIR),
-        EntryTag::File if listing.is_layer(listed) => {
-            listed.path == ociimage::layer_path(&hex(&listed.content)) && listed.is_private()
+    let is_expected = |entry: &ListingEntry| match entry.tag {
+        EntryTag::Directory => entry.path == Path::new(ociimage::LAYERS_DIR),
+        EntryTag::File if listing.is_layer(entry) => {
+            entry.path == ociimage::layer_path(&hex(&entry.content)) && entry.is_private()
         }
         EntryTag::File => {
-            [ociimage::CONFIG_FILE, manifest::FILE].iter().any(|it| listed.path == Path::new(it))
+            [ociimage::CONFIG_FILE, manifest::FILE].iter().any(|it| entry.path == Path::new(it))
         }
         EntryTag::Program | EntryTag::Link => false,
     };
-    let has = |layer: &String| layers(listing).any(|listed| listed.path.ends_with(layer));
+    let has = |layer: &String| layers(listing).any(|entry| entry.path.ends_with(layer));
     if listing.0.iter().all(is_expected) && ociimage::Config::read(root)?.layers.iter().all(has) {
         return Ok(());
     }
@@ -97,21 +97,24 @@ pub(crate) fn check(root: &Path, listing: &Listing) -> Result<(), StoreError> {
     Err(StoreError::InvalidRelease(problem))
 }
 
-/// Makes each layer of the release in `root` the same file as its original.
+/// Deduplicates the layers of the release in `root`, by hard-linking each with the file of the same hash in `originals`.
 pub(crate) fn share(originals: &Originals, root: &Path, listing: &Listing) -> Result<(), StoreError> {
     for layer in layers(listing) {
-        let (own, shared) = (root.join(&layer.path), originals.file(&layer.content));
-        let is_intact = |path: &Path| Ok::<_, StoreError>(originals.layers.of(path)? == Some(layer.content));
-        let inode = |path: &Path| path.symlink_metadata().ok().map(|found| (found.ino(), found.mode()));
-        if inode(&own) == inode(&shared) {
+        let staged = root.join(&layer.path);
+        let shared = originals.file(&layer.content);
+        let is_intact = |path: &Path| Ok::<_, StoreError>(originals.layers.get(path)? == Some(layer.content));
+        let inode =
+            |path: &Path| path.symlink_metadata().ok().map(|metadata| (metadata.ino(), metadata.mode()));
+        if inode(&staged) == inode(&shared) {
             continue;
         }
-        // The original of a directory release's file may be readable by other accounts.
+        // Layers must be private. A file with this hash may instead be the repair copy of a directory release's file,
+        // which other accounts may be able to read, so check its mode before linking to it.
         if inode(&shared).is_some_and(|(_, mode)| mode & 0o077 == 0) && is_intact(&shared)? {
-            let folder = own.parent().unwrap_or(root);
-            repair::while_writable(folder, || link_over(&shared, &own, &originals.temp_path()))?;
-        } else if is_intact(&own)? {
-            link_over(&own, &shared, &originals.temp_path())?;
+            let folder = staged.parent().unwrap_or(root);
+            repair::while_writable(folder, || link_over(&shared, &staged, &originals.temp_path()))?;
+        } else if is_intact(&staged)? {
+            link_over(&staged, &shared, &originals.temp_path())?;
         }
     }
     Ok(())

@@ -8,11 +8,11 @@
 //! A service that runs as root can write to its release. Added files are left alone, and modified files are restored
 //! before the next start (`repair`, `originals`). A file is never removed until its replacement is available.
 //!
-//! A release shares its unchanged files with the previous one where that is safe (`sharing`). A container image is such a
-//! directory too (see the crate `ociimage`). Releases share its layers (`layers`).
+//! A release shares its unchanged files with the previous release where that is safe (`sharing`). A container image is
+//! also stored as a directory (see the crate `ociimage`), and images share identical layers (`layers`).
 //!
 //! A release is limited to 100,000 entries and 8 GiB, and must leave 64 MiB of disk space free. `bin/serve` must be a
-//! regular file. See `links` for the symlink rules, and `uses` for private files and modification times.
+//! regular file. See `links` for the symlink rules, and `usage` for private files and modification times.
 //!
 //! Out of scope:
 //! - Owners, times, extended attributes and permissions other than the executable bit are not part of the id.
@@ -40,7 +40,7 @@ mod repair;
 mod sharing;
 mod summary;
 mod tree;
-mod uses;
+mod usage;
 mod write;
 
 use std::{
@@ -52,7 +52,7 @@ use std::{
 use model::{Release, ReleaseId, ServiceName};
 use ports::{
     Fault, FaultKind, ReleaseStore,
-    store::{NotARelease, Progress, Target},
+    store::{Progress, ResolveSourceError, Target},
 };
 
 pub use archive::{Archive, Archives, ImageOptions, LocalRelease, Packed, pack};
@@ -68,9 +68,9 @@ pub struct Store {
     release_dir: Arc<ReleaseDir>,
     /// Serializes staging and garbage collection.
     write_lock: Arc<Mutex<()>>,
-    /// The service that stages through this clone. A copied release may share files with the one that it last started.
+    /// The service that uses this handle. A new release may share files with the release that this service last started.
     service: Option<ServiceName>,
-    /// That service cannot modify a release, so it may start before the repair copies exist.
+    /// Whether `service` runs as an account that cannot modify releases. If so, staging does not wait for repair copies.
     is_read_only: bool,
 }
 
@@ -89,7 +89,7 @@ impl Store {
     /// # Errors
     /// As [`Self::open`].
     pub fn with_limits(folder: PathBuf, keep_releases: usize, limits: Limits) -> Result<Self, Fault> {
-        Self::open_shelf(folder, keep_releases, limits, Target::Service)
+        Self::open_for_target(folder, keep_releases, limits, Target::Service)
     }
 
     /// Opens a store of system releases, which have `bin/apply`. Only the agent can read these releases, because they
@@ -98,10 +98,10 @@ impl Store {
     /// # Errors
     /// As [`Self::open`].
     pub fn for_system(folder: PathBuf, keep_releases: usize) -> Result<Self, Fault> {
-        Self::open_shelf(folder, keep_releases, Limits::default(), Target::System)
+        Self::open_for_target(folder, keep_releases, Limits::default(), Target::System)
     }
 
-    fn open_shelf(
+    fn open_for_target(
         folder: PathBuf,
         keep_releases: usize,
         limits: Limits,
@@ -118,14 +118,16 @@ impl Store {
         })
     }
 
-    /// The same store, as `service` uses it. `is_read_only` says that its account cannot write to releases.
+    /// Returns a handle to the same store for `service`. Set `is_read_only` if the service's account cannot write to
+    /// releases.
     #[must_use]
     pub fn used_by(&self, service: &ServiceName, is_read_only: bool) -> Self {
         Self { service: Some(service.clone()), is_read_only, ..self.clone() }
     }
 
     /// Gives the uid `user` read access to the release's private files, replacing the previous grant for `service`.
-    /// `None` means the agent's own user. If that user can write to the release, it stops sharing files with others.
+    /// `None` means the agent's own user. If that user can write to the release, files that are hard-linked to other
+    /// releases are replaced with copies.
     ///
     /// # Errors
     /// The ACLs cannot be set, or there is no room for copies of the shared files.
@@ -135,30 +137,35 @@ impl Store {
         service: &ServiceName,
         user: Option<u32>,
     ) -> Result<(), Fault> {
-        let (release_dir, id, service) = (Arc::clone(&self.release_dir), release.clone(), service.clone());
+        let release_dir = Arc::clone(&self.release_dir);
+        let id = release.clone();
+        let service = service.clone();
         let attempted = format!("let the service read the staged {release}");
         blocking(&attempted, move || release_dir.grant_access(&id, &service, user, Err)).await
     }
 
     /// Prepares a verified release for `service`: restores modified files, grants `user` access, and updates modification
-    /// times if the service last ran a different release (see `uses`).
+    /// times if the service last ran a different release (see `usage`).
     ///
     /// # Errors
     /// A file cannot be restored, or access cannot be granted.
-    pub async fn begin(
+    pub async fn prepare_start(
         &self,
         release: &ReleaseId,
         service: &ServiceName,
         user: Option<u32>,
     ) -> Result<(), Fault> {
-        let (release_dir, id, service) = (Arc::clone(&self.release_dir), release.clone(), service.clone());
+        let release_dir = Arc::clone(&self.release_dir);
+        let id = release.clone();
+        let service = service.clone();
         let attempted = format!("prepare the staged {release}");
-        blocking(&attempted, move || release_dir.begin(&id, &service, user)).await
+        blocking(&attempted, move || release_dir.prepare_start(&id, &service, user)).await
     }
 
-    /// Deletes these releases and their repair copies, however few the store has.
+    /// Deletes these releases and their repair copies, regardless of `keep_releases`.
     pub async fn discard(&self, releases: BTreeSet<ReleaseId>) -> Result<(), Fault> {
-        self.change("delete releases".into(), move |release_dir| release_dir.discard(&releases)).await
+        self.with_write_lock("delete releases".into(), move |release_dir| release_dir.discard(&releases))
+            .await
     }
 
     /// Verifies `release.migrates` against the staged files, so that a wrong value in a push cannot skip a migration.
@@ -184,21 +191,22 @@ impl Store {
         self.release_dir.make_room(entries, bytes).map_err(|error| error.into_fault("make room on the disk"))
     }
 
-    async fn keep_originals(self, id: ReleaseId, listing: Listing) -> Result<(), Fault> {
-        let keep = move |release_dir: &ReleaseDir| {
-            release_dir.keep_originals(&id, &listing);
+    async fn make_repair_copies(self, id: ReleaseId, listing: Listing) -> Result<(), Fault> {
+        let copy = move |release_dir: &ReleaseDir| {
+            release_dir.make_repair_copies(&id, &listing);
             Ok(())
         };
-        self.change("keep a copy".to_owned(), keep).await
+        self.with_write_lock("keep a copy".to_owned(), copy).await
     }
 
     /// Runs `work` on a blocking thread while holding the write lock.
-    async fn change<T: Send + 'static>(
+    async fn with_write_lock<T: Send + 'static>(
         &self,
         attempted: String,
         work: impl FnOnce(&ReleaseDir) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, Fault> {
-        let (release_dir, write_lock) = (Arc::clone(&self.release_dir), Arc::clone(&self.write_lock));
+        let release_dir = Arc::clone(&self.release_dir);
+        let write_lock = Arc::clone(&self.write_lock);
         let exclusive = move || {
             // Poisoning is harmless, because all state is read from disk.
             let _guard = write_lock.lock().unwrap_or_else(PoisonError::into_inner);
@@ -214,16 +222,16 @@ async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
 ) -> Result<T, Fault> {
     match tokio::task::spawn_blocking(work).await {
-        Ok(done) => done.map_err(|error| error.into_fault(attempted)),
-        Err(ended) => Err(Fault::new(FaultKind::Transient, attempted, ended)),
+        Ok(result) => result.map_err(|error| error.into_fault(attempted)),
+        Err(join_error) => Err(Fault::new(FaultKind::Transient, attempted, join_error)),
     }
 }
 
 #[ports::async_trait]
 impl ReleaseStore for Store {
-    async fn resolve(&self, source: &str) -> Result<Release, NotARelease> {
+    async fn resolve(&self, source: &str) -> Result<Release, ResolveSourceError> {
         let program = content::entry_point(self.release_dir.target);
-        let invalid = |problem: String| NotARelease::Invalid {
+        let invalid = |problem: String| ResolveSourceError::Invalid {
             source_name: source.to_owned(),
             next: match problem.contains(manifest::FILE) && !problem.contains(program) {
                 true => "correct it, and push again".to_owned(),
@@ -234,33 +242,37 @@ impl ReleaseStore for Store {
         if !Path::new(source).is_absolute() {
             return Err(invalid("must be the absolute path of a directory".into()));
         }
-        let (release_dir, path) = (Arc::clone(&self.release_dir), PathBuf::from(source));
+        let release_dir = Arc::clone(&self.release_dir);
+        let path = PathBuf::from(source);
         let resolved = tokio::task::spawn_blocking(move || release_dir.resolve(&path)).await;
         let attempted = || format!("resolve {source}");
         match resolved {
             Ok(Ok((id, summary))) => summary.release(id, source),
             Ok(Err(StoreError::InvalidRelease(problem))) => Err(invalid(problem)),
             Ok(Err(error)) => Err(error.into_fault(&attempted()).into()),
-            Err(ended) => Err(Fault::new(FaultKind::Transient, attempted(), ended).into()),
+            Err(join_error) => Err(Fault::new(FaultKind::Transient, attempted(), join_error).into()),
         }
     }
 
     async fn stage(&self, release: &Release, progress: &Progress) -> Result<(), Fault> {
         let attempted = format!("stage {} from {}", release.id, release.source);
-        let (id, release, progress) = (release.id.clone(), release.clone(), progress.clone());
+        let id = release.id.clone();
+        let release = release.clone();
+        let progress = progress.clone();
         let service = self.service.clone();
         let stage = move |release_dir: &ReleaseDir| release_dir.stage(&release, service.as_ref(), &progress);
-        let Some(listing) = self.change(attempted, stage).await? else { return Ok(()) };
-        let keep = self.clone().keep_originals(id, listing);
+        let Some(listing) = self.with_write_lock(attempted, stage).await? else { return Ok(()) };
+        let copying = self.clone().make_repair_copies(id, listing);
         if self.is_read_only {
-            tokio::spawn(keep);
+            tokio::spawn(copying);
             return Ok(());
         }
-        keep.await
+        copying.await
     }
 
     async fn verify(&self, release: &ReleaseId) -> Result<PathBuf, Fault> {
-        let (release_dir, release) = (Arc::clone(&self.release_dir), release.clone());
+        let release_dir = Arc::clone(&self.release_dir);
+        let release = release.clone();
         blocking(&format!("verify the staged {release}"), move || release_dir.verify(&release)).await
     }
 
@@ -271,7 +283,8 @@ impl ReleaseStore for Store {
 
     async fn collect(&self, keep: &BTreeSet<ReleaseId>) -> Result<Vec<ReleaseId>, Fault> {
         let keep = keep.clone();
-        self.change("collect old releases".into(), move |release_dir| release_dir.collect(&keep)).await
+        self.with_write_lock("collect old releases".into(), move |release_dir| release_dir.collect(&keep))
+            .await
     }
 }
 

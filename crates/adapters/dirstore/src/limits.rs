@@ -69,15 +69,15 @@ impl Disk {
 pub(crate) fn format_bytes(bytes: u64) -> String {
     const UNITS: [&str; 4] = ["KiB", "MiB", "GiB", "TiB"];
     let mut value = bytes as f64;
-    let mut shown = format!("{bytes} bytes");
+    let mut text = format!("{bytes} bytes");
     for unit in UNITS {
         if value < 1024.0 {
             break;
         }
         value /= 1024.0;
-        shown = format!("{value:.1} {unit}");
+        text = format!("{value:.1} {unit}");
     }
-    shown
+    text
 }
 
 #[cfg(test)]
@@ -96,8 +96,8 @@ mod tests {
     #[test]
     fn free_space_check_includes_reserve() {
         assert_eq!(SMALL.shortage(1, 100, 4096 + 100 + 1024), None);
-        let short = SMALL.shortage(1, 100, 4096 + 100 + 1023).unwrap();
-        assert_eq!(short, "needs 5.1 KiB of free space, 5.1 KiB is left");
+        let message = SMALL.shortage(1, 100, 4096 + 100 + 1023).unwrap();
+        assert_eq!(message, "needs 5.1 KiB of free space, 5.1 KiB is left");
         assert!(SMALL.shortage(usize::MAX, u64::MAX, u64::MAX - 1).is_some(), "overflow");
     }
 

@@ -30,11 +30,11 @@ fn check_with(
     missing: fn(&Path) -> Option<&'static str>,
 ) -> Result<(), String> {
     // If the directory has been moved, a later read reports the error.
-    let real = fs::canonicalize(root).unwrap_or_else(|_| root.to_owned());
+    let canonical_root = fs::canonicalize(root).unwrap_or_else(|_| root.to_owned());
     for entry in entries {
         let Kind::Link { target } = &entry.kind else { continue };
         let problem = if target.is_absolute() {
-            points_into_source(root, &real, target).or_else(|| missing(target))
+            points_into_source(root, &canonical_root, target).or_else(|| missing(target))
         } else {
             escapes_release(&entry.path, target)
         };
@@ -46,10 +46,10 @@ fn check_with(
 }
 
 /// Rejects an absolute link into the pushed directory.
-fn points_into_source(root: &Path, real: &Path, target: &Path) -> Option<&'static str> {
-    let into = |target: &Path| target.starts_with(root) || target.starts_with(real);
-    let leads_back = into(target) || fs::canonicalize(target).is_ok_and(|target| into(&target));
-    leads_back.then_some("inside the pushed directory; hosts run a copy of it, so make the link relative")
+fn points_into_source(root: &Path, canonical_root: &Path, target: &Path) -> Option<&'static str> {
+    let is_inside = |target: &Path| target.starts_with(root) || target.starts_with(canonical_root);
+    let points_inside = is_inside(target) || fs::canonicalize(target).is_ok_and(|target| is_inside(&target));
+    points_inside.then_some("inside the pushed directory; hosts run a copy of it, so make the link relative")
 }
 
 /// Rejects an absolute link whose target does not exist.
@@ -64,8 +64,8 @@ fn missing(target: &Path) -> Option<&'static str> {
 
 /// Rejects a relative link that could escape the release.
 ///
-/// `..` is allowed only at the start of a target, so counting is enough: the link's parent is a real directory, and any
-/// relative link on the rest of the path follows the same rule.
+/// `..` is allowed only at the start of a target, so it is enough to compare the number of `..` with the link's depth:
+/// the link's parent is a real directory, and any relative link on the rest of the path follows the same rule.
 fn escapes_release(path: &Path, target: &Path) -> Option<&'static str> {
     let depth = path.components().count() - 1;
     let mut up = 0;
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     fn link_entry(path: &str, target: &Path) -> Entry {
-        Entry { path: path.into(), kind: Kind::Link { target: target.into() }, others: 5 }
+        Entry { path: path.into(), kind: Kind::Link { target: target.into() }, other_bits: 5 }
     }
 
     #[test]

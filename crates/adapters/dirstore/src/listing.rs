@@ -24,10 +24,10 @@ const HEADER: &[u8] = b"deployinator directory 1\n";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ListingEntry {
     pub(crate) path: PathBuf,
-    pub(crate) mark: EntryTag,
+    pub(crate) tag: EntryTag,
     pub(crate) content: FileHash,
     /// The permission bits for other users. Not part of the id.
-    pub(crate) others: u8,
+    pub(crate) other_bits: u8,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,28 +50,28 @@ impl EntryTag {
 impl ListingEntry {
     /// `content` is the file's hash. It is ignored for directories and links.
     pub(crate) fn new(entry: &Entry, content: FileHash) -> Self {
-        let (mark, content) = match &entry.kind {
+        let (tag, content) = match &entry.kind {
             Kind::Directory => (EntryTag::Directory, [0; 32]),
             Kind::File { executable: false, .. } => (EntryTag::File, content),
             Kind::File { executable: true, .. } => (EntryTag::Program, content),
             Kind::Link { target } => (EntryTag::Link, hash_of(target)),
         };
-        Self { path: entry.path.clone(), mark, content, others: entry.others }
+        Self { path: entry.path.clone(), tag, content, other_bits: entry.other_bits }
     }
 
     /// The owner's permission bits.
     pub(crate) fn owner_bits(&self) -> u8 {
-        if self.mark == EntryTag::File { 4 } else { 5 }
+        if self.tag == EntryTag::File { 4 } else { 5 }
     }
 
     /// The mode after staging.
     pub(crate) fn mode(&self) -> u32 {
-        u32::from(self.owner_bits()) << 6 | u32::from(self.others) << 3 | u32::from(self.others)
+        u32::from(self.owner_bits()) << 6 | u32::from(self.other_bits) << 3 | u32::from(self.other_bits)
     }
 
     /// Whether the entry is not world-readable.
     pub(crate) fn is_private(&self) -> bool {
-        self.mark != EntryTag::Link && self.others != self.owner_bits()
+        self.tag != EntryTag::Link && self.other_bits != self.owner_bits()
     }
 }
 
@@ -89,7 +89,7 @@ impl Listing {
         let mut text = HEADER.to_vec();
         for entry in &self.0 {
             let path = entry.path.as_os_str().as_bytes();
-            text.push(entry.mark.letter());
+            text.push(entry.tag.letter());
             text.extend((path.len() as u64).to_le_bytes());
             text.extend(path);
             text.extend(entry.content);
@@ -99,7 +99,7 @@ impl Listing {
 
     /// The regular files.
     pub(crate) fn files(&self) -> impl Iterator<Item = &ListingEntry> {
-        self.0.iter().filter(|listed| matches!(listed.mark, EntryTag::File | EntryTag::Program))
+        self.0.iter().filter(|entry| matches!(entry.tag, EntryTag::File | EntryTag::Program))
     }
 
     pub(crate) fn find(&self, path: &Path) -> Option<&ListingEntry> {
@@ -122,46 +122,46 @@ impl Listing {
         has(ociimage::CONFIG_FILE) && !has("bin/serve") && !has("bin/apply")
     }
 
-    /// Whether a file counts in a summary. For an image, only layers do.
+    /// Whether a file is included in the file counts that an upload reports. For an image, only layers are.
     pub(crate) fn is_counted(&self, file: &ListingEntry) -> bool {
         self.is_layer(file) || !self.is_image()
     }
 
     /// Whether an entry of this listing is a layer of an image.
-    pub(crate) fn is_layer(&self, listed: &ListingEntry) -> bool {
-        listed.mark == EntryTag::File && listed.path.starts_with(ociimage::LAYERS_DIR) && self.is_image()
+    pub(crate) fn is_layer(&self, entry: &ListingEntry) -> bool {
+        entry.tag == EntryTag::File && entry.path.starts_with(ociimage::LAYERS_DIR) && self.is_image()
     }
 
-    /// The on-disk format: the length of the hashed encoding, that encoding, and one `others` byte per entry.
+    /// The on-disk format: the length of the hashed encoding, that encoding, and one `other_bits` byte per entry.
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
         let text = self.text();
         let mut bytes = (text.len() as u64).to_le_bytes().to_vec();
         bytes.extend(text);
-        bytes.extend(self.0.iter().map(|entry| entry.others));
+        bytes.extend(self.0.iter().map(|entry| entry.other_bits));
         bytes
     }
 
     /// Parses the output of [`Self::to_bytes`]. Returns `None` if it is corrupt or belongs to another release.
     pub(crate) fn read(bytes: &[u8], release: &ReleaseId) -> Option<Self> {
         let (length, rest) = bytes.split_first_chunk()?;
-        let (text, others) = rest.split_at_checked(usize::try_from(u64::from_le_bytes(*length)).ok()?)?;
-        let mut entries = Vec::with_capacity(others.len());
-        let mut left = text.strip_prefix(HEADER)?;
-        for others in others.iter().copied().filter(|others| *others <= 7) {
-            let (letter, rest) = left.split_first()?;
+        let (text, other_bits) = rest.split_at_checked(usize::try_from(u64::from_le_bytes(*length)).ok()?)?;
+        let mut entries = Vec::with_capacity(other_bits.len());
+        let mut remaining = text.strip_prefix(HEADER)?;
+        for other_bits in other_bits.iter().copied().filter(|other_bits| *other_bits <= 7) {
+            let (letter, rest) = remaining.split_first()?;
             let (length, rest) = rest.split_first_chunk()?;
             let (path, rest) = rest.split_at_checked(usize::try_from(u64::from_le_bytes(*length)).ok()?)?;
             let (content, rest) = rest.split_first_chunk()?;
-            let mark = EntryTag::ALL.into_iter().find(|mark| mark.letter() == *letter)?;
+            let tag = EntryTag::ALL.into_iter().find(|tag| tag.letter() == *letter)?;
             entries.push(ListingEntry {
                 path: OsStr::from_bytes(path).into(),
-                mark,
+                tag,
                 content: *content,
-                others,
+                other_bits,
             });
-            left = rest;
+            remaining = rest;
         }
-        Some(Self(entries)).filter(|listing| left.is_empty() && listing.id_of(text) == *release)
+        Some(Self(entries)).filter(|listing| remaining.is_empty() && listing.id_of(text) == *release)
     }
 }
 
@@ -181,7 +181,7 @@ mod tests {
     use super::*;
 
     fn entry(path: &str, kind: Kind) -> Entry {
-        Entry { path: path.into(), kind, others: 5 }
+        Entry { path: path.into(), kind, other_bits: 5 }
     }
 
     fn file(path: &str, executable: bool) -> Entry {
@@ -235,7 +235,7 @@ mod tests {
     #[test]
     fn listing_round_trips_only_for_its_release() {
         let mut listing = golden();
-        listing.0[1].others = 0;
+        listing.0[1].other_bits = 0;
         let bytes = listing.to_bytes();
         let release = listing.id();
         assert_eq!(Listing::read(&bytes, &release), Some(listing));
@@ -247,11 +247,11 @@ mod tests {
 
     #[test]
     fn private_files_stay_private() {
-        for (executable, others, mode) in
+        for (executable, other_bits, mode) in
             [(false, 4, 0o444), (false, 0, 0o400), (true, 5, 0o555), (true, 0, 0o500)]
         {
-            let listed = ListingEntry::new(&Entry { others, ..file("a", executable) }, [0; 32]);
-            assert_eq!((listed.mode(), listed.is_private()), (mode, others == 0));
+            let entry = ListingEntry::new(&Entry { other_bits, ..file("a", executable) }, [0; 32]);
+            assert_eq!((entry.mode(), entry.is_private()), (mode, other_bits == 0));
         }
     }
 }

@@ -37,23 +37,24 @@ pub(crate) struct Originals {
 }
 
 impl Originals {
-    /// The directory's name is not a valid release id. Its mode is 0700, because it holds copies of private files.
+    /// Opens or creates the repair data directory inside `releases`. Its name cannot be mistaken for a release id. Its
+    /// mode is 0700, because it holds copies of private files.
     pub(crate) fn open(releases: &Path) -> Result<Self, StoreError> {
         let folder = releases.join(FOLDER);
-        for below in ["lists", "files", "changed"] {
-            let below = folder.join(below);
+        for subfolder in ["lists", "files", "changed"] {
+            let subfolder = folder.join(subfolder);
             DirBuilder::new()
                 .recursive(true)
                 .mode(0o700)
-                .create(&below)
-                .map_err(StoreError::io("create", below))?;
+                .create(&subfolder)
+                .map_err(StoreError::io("create", subfolder))?;
         }
         fs::set_permissions(&folder, Permissions::from_mode(0o700))
             .map_err(StoreError::io("close", &folder))?;
         Ok(Self { folder, layers: LayerHashes::default() })
     }
 
-    fn list(&self, release: &ReleaseId) -> PathBuf {
+    fn listing_path(&self, release: &ReleaseId) -> PathBuf {
         self.folder.join("lists").join(release.as_str())
     }
 
@@ -69,7 +70,7 @@ impl Originals {
 
     /// The stored listing. `None` if it is corrupt, or if an older agent staged the release.
     pub(crate) fn listing(&self, release: &ReleaseId) -> Result<Option<Listing>, StoreError> {
-        let path = self.list(release);
+        let path = self.listing_path(release);
         match fs::read(&path) {
             Ok(bytes) => Ok(Listing::read(&bytes, release)),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -79,15 +80,15 @@ impl Originals {
 
     /// Stores a release's listing.
     pub(crate) fn record(&self, release: &ReleaseId, listing: &Listing) -> Result<(), StoreError> {
-        let path = self.list(release);
+        let path = self.listing_path(release);
         write::replace(&path, &listing.to_bytes())
     }
 
-    /// The files and links that have no copy yet, one for each content.
+    /// The files and links that have no repair copy yet. Entries with identical content are returned only once.
     pub(crate) fn without_copy<'a>(&self, listing: &'a Listing) -> Result<Vec<&'a ListingEntry>, StoreError> {
         let mut known: HashSet<OsString> = names(&self.folder.join("files"))?.into_iter().collect();
-        let is_missing = |listed: &&ListingEntry| {
-            listed.mark != EntryTag::Directory && known.insert(hex(&listed.content).into())
+        let is_missing = |entry: &&ListingEntry| {
+            entry.tag != EntryTag::Directory && known.insert(hex(&entry.content).into())
         };
         Ok(listing.0.iter().filter(is_missing).collect())
     }
@@ -95,10 +96,11 @@ impl Originals {
     /// Copies entries from below `root`. The copies are not flushed, because each is verified before use.
     pub(crate) fn copy(&self, root: &Path, entries: &[&ListingEntry]) -> Result<(), StoreError> {
         let temp_path = self.temp_path();
-        for listed in entries {
-            let (from, to) = (root.join(&listed.path), self.file(&listed.content));
+        for entry in entries {
+            let from = root.join(&entry.path);
+            let to = self.file(&entry.content);
             write::remove(&temp_path)?;
-            if listed.mark == EntryTag::Link {
+            if entry.tag == EntryTag::Link {
                 let target = fs::read_link(&from).map_err(StoreError::io("read the link", from))?;
                 fs::write(&temp_path, target.into_os_string().into_encoded_bytes())
                     .map_err(StoreError::io("write", &temp_path))?;
@@ -107,7 +109,7 @@ impl Originals {
                 capabilities::copy(&from, &temp_path)?;
             }
             // Discard the copy if the service has already modified the file.
-            if read::content(&temp_path)? == Some(listed.content) {
+            if read::content(&temp_path)? == Some(entry.content) {
                 fs::rename(&temp_path, &to).map_err(StoreError::io("keep", to))?;
             }
         }
@@ -115,52 +117,52 @@ impl Originals {
     }
 
     /// Deletes all copies.
-    pub(crate) fn make_room(&self) -> Result<(), StoreError> {
+    pub(crate) fn delete_copies(&self) -> Result<(), StoreError> {
         let files = self.folder.join("files");
         names(&files)?.into_iter().try_for_each(|name| write::remove(&files.join(name)))
     }
 
     /// Whether an intact copy of the entry exists.
-    pub(crate) fn has(&self, listed: &ListingEntry) -> Result<bool, StoreError> {
-        let kept = self.file(&listed.content);
-        if listed.mark == EntryTag::Directory || read::content(&kept)? == Some(listed.content) {
+    pub(crate) fn has(&self, entry: &ListingEntry) -> Result<bool, StoreError> {
+        let copy = self.file(&entry.content);
+        if entry.tag == EntryTag::Directory || read::content(&copy)? == Some(entry.content) {
             return Ok(true);
         }
         // Remove a corrupt copy, for example one truncated by a crash, so that it can be made again.
-        write::remove(&kept)?;
+        write::remove(&copy)?;
         self.layers.clear();
         Ok(false)
     }
 
     /// Deletes the damaged copies of a release's files, so that they are not read and can be made again.
     pub(crate) fn discard_damaged(&self, listing: &Listing) -> Result<(), StoreError> {
-        listing.0.iter().try_for_each(|listed| self.has(listed).map(drop))
+        listing.0.iter().try_for_each(|entry| self.has(entry).map(drop))
     }
 
     /// Recreates the entry at `to`, which must not exist.
-    pub(crate) fn put(&self, listed: &ListingEntry, to: &Path) -> Result<(), StoreError> {
-        let kept = self.file(&listed.content);
-        match listed.mark {
+    pub(crate) fn restore(&self, entry: &ListingEntry, to: &Path) -> Result<(), StoreError> {
+        let copy = self.file(&entry.content);
+        match entry.tag {
             EntryTag::Directory => fs::create_dir(to).map_err(StoreError::io("create", to)),
             EntryTag::Link => {
-                let target = fs::read(&kept).map_err(StoreError::io("read", kept))?;
+                let target = fs::read(&copy).map_err(StoreError::io("read", copy))?;
                 symlink(OsString::from_vec(target), to).map_err(StoreError::io("create the link", to))
             }
-            EntryTag::File | EntryTag::Program => write::put_file(&kept, listed, to),
+            EntryTag::File | EntryTag::Program => write::put_file(&copy, entry, to),
         }
     }
 
     /// The directory for a release's modified files. It is removed with the release.
-    pub(crate) fn aside(&self, release: &ReleaseId) -> PathBuf {
+    pub(crate) fn modified_dir(&self, release: &ReleaseId) -> PathBuf {
         self.folder.join("changed").join(release.as_str())
     }
 
     /// The file that records which services use which releases.
-    pub(crate) fn uses(&self) -> PathBuf {
+    pub(crate) fn uses_path(&self) -> PathBuf {
         self.folder.join(USES)
     }
 
-    pub(crate) fn uses_in(releases: &Path) -> PathBuf {
+    pub(crate) fn uses_path_in(releases: &Path) -> PathBuf {
         releases.join(FOLDER).join(USES)
     }
 
@@ -172,7 +174,7 @@ impl Originals {
             match release.filter(|release| on_disk.contains(release)) {
                 Some(release) => {
                     let listing = self.listing(&release)?.unwrap_or_default();
-                    needed.extend(listing.0.iter().map(|listed| OsString::from(hex(&listed.content))));
+                    needed.extend(listing.0.iter().map(|entry| OsString::from(hex(&entry.content))));
                 }
                 None => write::remove(&self.folder.join("lists").join(name))?,
             }

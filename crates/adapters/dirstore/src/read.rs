@@ -38,17 +38,17 @@ pub(crate) fn release(
     }
     let entries = scan(root, limits)?;
     links::check(root, &entries).map_err(StoreError::InvalidRelease)?;
-    let migrates = migrates(root, &entries, target)?;
+    let migrates = check_entry_points(root, &entries, target)?;
     Ok((entries, migrates))
 }
 
 /// Validates the entry points of the release in `root`, and returns whether it has `bin/migrate`.
-pub(crate) fn migrates(root: &Path, entries: &[Entry], target: Target) -> Result<bool, StoreError> {
+pub(crate) fn check_entry_points(root: &Path, entries: &[Entry], target: Target) -> Result<bool, StoreError> {
     let defines_services = || match manifest::definition_of(root, None) {
         Ok(definition) => Ok(definition.is_some()),
         Err(error) => Err(format!("{}: {}", manifest::FILE, error.problem)),
     };
-    content::migrates(entries, target, defines_services).map_err(StoreError::InvalidRelease)
+    content::check_entry_points(entries, target, defines_services).map_err(StoreError::InvalidRelease)
 }
 
 /// Decides whether an entry belongs to a release, by its path below the root. A rejected directory is not entered.
@@ -62,7 +62,7 @@ pub(crate) fn release_for_upload(
 ) -> Result<Vec<Entry>, StoreError> {
     let entries = scan_filtered(root, &Limits::default(), include)?;
     links::check_for_upload(root, &entries).map_err(StoreError::InvalidRelease)?;
-    migrates(root, &entries, target)?;
+    check_entry_points(root, &entries, target)?;
     Ok(entries)
 }
 
@@ -78,7 +78,7 @@ pub(crate) fn scan_filtered(
     include: Filter<'_>,
 ) -> Result<Vec<Entry>, StoreError> {
     match fs::metadata(root) {
-        Ok(found) if found.is_dir() => (),
+        Ok(metadata) if metadata.is_dir() => (),
         Ok(_) => return Err(StoreError::InvalidRelease(format!("{} is not a directory", root.display()))),
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
             return Err(StoreError::InvalidRelease(format!(
@@ -93,12 +93,14 @@ pub(crate) fn scan_filtered(
     let mut folders = vec![PathBuf::new()];
     while let Some(folder) = folders.pop() {
         let path = root.join(&folder);
-        for found in fs::read_dir(&path).map_err(StoreError::io("list", &path))? {
-            let found = found.map_err(StoreError::io("list", &path))?;
-            let Some(entry) = read_entry(&found, folder.join(found.file_name()), include)? else { continue };
+        for dir_entry in fs::read_dir(&path).map_err(StoreError::io("list", &path))? {
+            let dir_entry = dir_entry.map_err(StoreError::io("list", &path))?;
+            let Some(entry) = read_entry(&dir_entry, folder.join(dir_entry.file_name()), include)? else {
+                continue;
+            };
             match entry.kind {
                 Kind::Directory => folders.push(entry.path.clone()),
-                Kind::File { bytes: more, .. } => bytes = bytes.saturating_add(more),
+                Kind::File { bytes: size, .. } => bytes = bytes.saturating_add(size),
                 Kind::Link { .. } => (),
             }
             entries.push(entry);
@@ -111,25 +113,25 @@ pub(crate) fn scan_filtered(
     Ok(entries)
 }
 
-fn read_entry(listed: &DirEntry, path: PathBuf, include: Filter<'_>) -> Result<Option<Entry>, StoreError> {
-    let full_path = listed.path();
-    let found = match listed.metadata() {
+fn read_entry(dir_entry: &DirEntry, path: PathBuf, include: Filter<'_>) -> Result<Option<Entry>, StoreError> {
+    let full_path = dir_entry.path();
+    let metadata = match dir_entry.metadata() {
         // A temporary file can vanish after the listing, and may have been excluded anyway.
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        found => found.map_err(StoreError::io("inspect", &full_path))?,
+        metadata => metadata.map_err(StoreError::io("inspect", &full_path))?,
     };
-    if !include(&path, &found) {
+    if !include(&path, &metadata) {
         return Ok(None);
     }
-    let kind = found.file_type();
+    let kind = metadata.file_type();
     let kind = if kind.is_dir() {
         Kind::Directory
     } else if kind.is_file() {
-        Kind::File { executable: is_executable(&found), bytes: found.len() }
+        Kind::File { executable: is_executable(&metadata), bytes: metadata.len() }
     } else if kind.is_symlink() {
         Kind::Link { target: fs::read_link(&full_path).map_err(StoreError::io("read the link", &full_path))? }
     } else {
-        let what = if kind.is_fifo() {
+        let description = if kind.is_fifo() {
             "a pipe"
         } else if kind.is_socket() {
             "a socket"
@@ -138,16 +140,16 @@ fn read_entry(listed: &DirEntry, path: PathBuf, include: Filter<'_>) -> Result<O
         };
         let path = path.display();
         return Err(StoreError::InvalidRelease(format!(
-            "{path} is {what}; only files, directories and links are allowed"
+            "{path} is {description}; only files, directories and links are allowed"
         )));
     };
-    let others = others(&kind, found.permissions().mode());
-    Ok(Some(Entry { path, kind, others }))
+    let other_bits = other_bits(&kind, metadata.permissions().mode());
+    Ok(Some(Entry { path, kind, other_bits }))
 }
 
 /// The staged permission bits for other users. Read access is preserved, and write access is removed. A readable file is
 /// executable if the owner's execute bit is set.
-pub(crate) fn others(kind: &Kind, mode: u32) -> u8 {
+pub(crate) fn other_bits(kind: &Kind, mode: u32) -> u8 {
     match kind {
         Kind::Link { .. } => 7,
         Kind::Directory => (mode & 0o5) as u8,
@@ -157,8 +159,8 @@ pub(crate) fn others(kind: &Kind, mode: u32) -> u8 {
 }
 
 /// Only the owner's execute bit is considered, so the result does not depend on who runs the scan.
-fn is_executable(found: &Metadata) -> bool {
-    found.permissions().mode() & 0o100 != 0
+fn is_executable(metadata: &Metadata) -> bool {
+    metadata.permissions().mode() & 0o100 != 0
 }
 
 /// Hashes the scanned `entries` below `root`.
@@ -188,21 +190,23 @@ pub(crate) fn list_counting(
 
 /// Hashes the file at `path`. `None` if there is no regular file.
 pub(crate) fn content(path: &Path) -> Result<Option<FileHash>, StoreError> {
-    let Some((file, found)) = open_regular(path)? else { return Ok(None) };
-    hash(&file, found.len()).map(Some).map_err(StoreError::io("read", path))
+    let Some((file, metadata)) = open_regular(path)? else { return Ok(None) };
+    hash(&file, metadata.len()).map(Some).map_err(StoreError::io("read", path))
 }
 
 /// Like [`open`]. `None` if there is no regular file.
 pub(crate) fn open_regular(path: &Path) -> Result<Option<(File, Metadata)>, StoreError> {
     match open(path) {
         Err(StoreError::ChangedDuringRead(_)) => Ok(None),
-        opened => Ok(Some(opened?).filter(|(_, found)| found.is_file())),
+        opened => Ok(Some(opened?).filter(|(_, metadata)| metadata.is_file())),
     }
 }
 
 /// Hashes at most `length` bytes, because the file may still be growing.
 pub(crate) fn hash(file: &File, length: u64) -> io::Result<FileHash> {
-    let (mut read, mut hash, mut buffer) = (file.take(length), Sha256::new(), buffer_for(length));
+    let mut read = file.take(length);
+    let mut hash = Sha256::new();
+    let mut buffer = buffer_for(length);
     loop {
         match read.read(&mut buffer) {
             Ok(0) => return Ok(hash.finalize().into()),
@@ -213,7 +217,8 @@ pub(crate) fn hash(file: &File, length: u64) -> io::Result<FileHash> {
     }
 }
 
-/// Most files are small, and clearing a large buffer for each would cost more than hashing it.
+/// Allocates a read buffer to fit the file. Most files are small, and zeroing a large buffer would cost more than
+/// hashing them.
 fn buffer_for(length: u64) -> Vec<u8> {
     vec![0; length.clamp(1, BUFFER_BYTES) as usize]
 }
@@ -225,25 +230,25 @@ pub(crate) fn file(
     mut sink: impl FnMut(&[u8]) -> Result<(), StoreError>,
 ) -> Result<FileHash, StoreError> {
     let path = root.join(&entry.path);
-    let (mut file, found) = open(&path)?;
-    let now = Kind::File { executable: is_executable(&found), bytes: found.len() };
-    if !found.is_file() || now != entry.kind {
+    let (mut file, metadata) = open(&path)?;
+    let current_kind = Kind::File { executable: is_executable(&metadata), bytes: metadata.len() };
+    if !metadata.is_file() || current_kind != entry.kind {
         return Err(StoreError::ChangedDuringRead(path));
     }
     let mut hash = Sha256::new();
-    let mut buffer = buffer_for(found.len());
-    let mut left = found.len();
+    let mut buffer = buffer_for(metadata.len());
+    let mut remaining = metadata.len();
     loop {
         let count = match file.read(&mut buffer) {
             Ok(count) => count,
             Err(error) if error.kind() == ErrorKind::Interrupted => continue,
             Err(error) => return Err(StoreError::io("read", path)(error)),
         };
-        if count == 0 && left == 0 {
+        if count == 0 && remaining == 0 {
             return Ok(hash.finalize().into());
         }
-        match left.checked_sub(count as u64) {
-            Some(rest) if count > 0 => left = rest,
+        match remaining.checked_sub(count as u64) {
+            Some(rest) if count > 0 => remaining = rest,
             _ => return Err(StoreError::ChangedDuringRead(path)),
         }
         hash.update(&buffer[..count]);
@@ -256,12 +261,12 @@ pub(crate) fn open(path: &Path) -> Result<(File, Metadata), StoreError> {
     let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK;
     let opened = OpenOptions::new().read(true).custom_flags(flags.bits().cast_signed()).open(path);
     let file = opened.map_err(|error| {
-        let gone = [Errno::NOENT, Errno::NOTDIR, Errno::LOOP, Errno::NXIO];
+        let changed_codes = [Errno::NOENT, Errno::NOTDIR, Errno::LOOP, Errno::NXIO];
         match error.raw_os_error().map(Errno::from_raw_os_error) {
-            Some(code) if gone.contains(&code) => StoreError::ChangedDuringRead(path.to_owned()),
+            Some(code) if changed_codes.contains(&code) => StoreError::ChangedDuringRead(path.to_owned()),
             _ => StoreError::io("open", path)(error),
         }
     })?;
-    let found = file.metadata().map_err(StoreError::io("inspect", path))?;
-    Ok((file, found))
+    let metadata = file.metadata().map_err(StoreError::io("inspect", path))?;
+    Ok((file, metadata))
 }

@@ -31,16 +31,16 @@ use crate::{
     originals::Originals,
     read, repair,
     summary::Summary,
-    uses::Uses,
+    usage::ReleaseUsage,
     write,
 };
 
-const UNFINISHED: &str = ".tmp-";
+const TEMP_PREFIX: &str = ".tmp-";
 
 #[derive(Debug)]
 pub(crate) struct ReleaseDir {
     pub(crate) folder: PathBuf,
-    keep: usize,
+    keep_releases: usize,
     pub(crate) limits: Limits,
     pub(crate) target: Target,
     order: Order,
@@ -57,7 +57,7 @@ pub(crate) struct ReleaseDir {
 impl ReleaseDir {
     pub(crate) fn open(
         folder: PathBuf,
-        keep: usize,
+        keep_releases: usize,
         limits: Limits,
         target: Target,
     ) -> Result<Self, StoreError> {
@@ -66,12 +66,12 @@ impl ReleaseDir {
             let private = fs::Permissions::from_mode(0o700);
             fs::set_permissions(&folder, private).map_err(StoreError::io("restrict access to", &folder))?;
         }
-        for found in fs::read_dir(&folder).map_err(StoreError::io("list", &folder))? {
-            let found = found.map_err(StoreError::io("list", &folder))?;
-            if found.file_name().as_encoded_bytes().starts_with(UNFINISHED.as_bytes())
-                && let Err(trouble) = write::remove(&found.path())
+        for entry in fs::read_dir(&folder).map_err(StoreError::io("list", &folder))? {
+            let entry = entry.map_err(StoreError::io("list", &folder))?;
+            if entry.file_name().as_encoded_bytes().starts_with(TEMP_PREFIX.as_bytes())
+                && let Err(error) = write::remove(&entry.path())
             {
-                tracing::warn!("failed to clean up after old releases: {}", ports::fault::Chain(&trouble));
+                tracing::warn!("failed to clean up after old releases: {}", ports::fault::Chain(&error));
             }
         }
         let originals = Originals::open(&folder)?;
@@ -79,7 +79,7 @@ impl ReleaseDir {
         let order = Order(folder.clone());
         Ok(Self {
             folder,
-            keep,
+            keep_releases,
             limits,
             target,
             order,
@@ -153,8 +153,9 @@ impl ReleaseDir {
         self.originals.listing(id)?.map_or_else(|| self.rebuild_listing(id), Ok)
     }
 
-    /// Reconstructs the listing of a release that an older agent staged without one. Staged entries are read-only, so
-    /// writable ones count as additions if the rest match the id.
+    /// Reconstructs the listing of a release that an older agent staged without one. If the whole directory does not
+    /// match the release id, tries again without the writable entries: staged entries are read-only, so writable ones
+    /// may have been added by the service.
     fn rebuild_listing(&self, id: &ReleaseId) -> Result<Listing, StoreError> {
         let root = self.root_of(id);
         let list =
@@ -165,14 +166,15 @@ impl ReleaseDir {
         {
             return Ok(listing);
         }
-        let staged = |_: &Path, found: &fs::Metadata| found.is_symlink() || found.permissions().readonly();
-        let found = match list(read::scan_filtered(&root, &self.limits, &staged)) {
+        let staged =
+            |_: &Path, metadata: &fs::Metadata| metadata.is_symlink() || metadata.permissions().readonly();
+        let reason = match list(read::scan_filtered(&root, &self.limits, &staged)) {
             Ok(listing) if listing.id() == *id => return Ok(listing),
             Ok(listing) => format!("its content hash is {}", listing.id()),
             Err(StoreError::InvalidRelease(why)) => why,
             Err(error) => return Err(error),
         };
-        Err(StoreError::Tampered { path: root, why: found })
+        Err(StoreError::Tampered { path: root, why: reason })
     }
 
     /// The releases on disk, except those known to be corrupt.
@@ -185,12 +187,12 @@ impl ReleaseDir {
 
     /// All release directories, including corrupt ones.
     fn on_disk(&self) -> Result<BTreeSet<ReleaseId>, StoreError> {
-        let listing = || StoreError::io("list", &self.folder);
+        let list_error = || StoreError::io("list", &self.folder);
         let mut staged = BTreeSet::new();
-        for found in fs::read_dir(&self.folder).map_err(listing())? {
-            let found = found.map_err(listing())?;
-            let is_folder = found.file_type().map_err(listing())?.is_dir();
-            let id = found.file_name().to_str().and_then(|name| name.parse().ok());
+        for entry in fs::read_dir(&self.folder).map_err(list_error())? {
+            let entry = entry.map_err(list_error())?;
+            let is_folder = entry.file_type().map_err(list_error())?.is_dir();
+            let id = entry.file_name().to_str().and_then(|name| name.parse().ok());
             staged.extend(id.filter(|_| is_folder));
         }
         Ok(staged)
@@ -198,13 +200,13 @@ impl ReleaseDir {
 
     pub(crate) fn collect(&self, keep: &BTreeSet<ReleaseId>) -> Result<Vec<ReleaseId>, StoreError> {
         let mut on_disk = self.on_disk()?;
-        let removed = surplus(&self.order.read()?, &on_disk, keep, self.keep);
+        let removed = surplus(&self.order.read()?, &on_disk, keep, self.keep_releases);
         for id in &removed {
             self.remove(id)?;
             on_disk.remove(id);
         }
-        if let Err(trouble) = self.maintain_originals(&on_disk) {
-            tracing::warn!("failed to clean up after old releases: {trouble}");
+        if let Err(error) = self.maintain_originals(&on_disk) {
+            tracing::warn!("failed to clean up after old releases: {error}");
         }
         Ok(removed)
     }
@@ -220,7 +222,7 @@ impl ReleaseDir {
         let disk = Disk::of(&self.folder)?;
         // Use half the reserve as hysteresis, so that copies are not repeatedly created and deleted.
         if disk.free < self.limits.for_repair_copies(disk.total).reserve_bytes / 2 {
-            self.originals.make_room()?;
+            self.originals.delete_copies()?;
         }
         for id in on_disk {
             let listing = match self.originals.listing(id)? {
@@ -231,18 +233,19 @@ impl ReleaseDir {
                     listing
                 }
             };
-            self.keep_originals(id, &listing);
+            self.make_repair_copies(id, &listing);
         }
         self.originals.sweep(on_disk)?;
         let _guard = self.repair_lock();
-        let path = self.originals.uses();
-        let mut uses = Uses::read(&path)?;
+        let path = self.originals.uses_path();
+        let mut uses = ReleaseUsage::read(&path)?;
         if uses.forget(on_disk) { uses.write(&path) } else { Ok(()) }
     }
 
     /// Renames the directory before deleting it, so that a partly deleted release is never visible.
     fn remove(&self, id: &ReleaseId) -> Result<(), StoreError> {
-        let (root, temp_dir) = (self.root_of(id), self.temp_dir(id));
+        let root = self.root_of(id);
+        let temp_dir = self.temp_dir(id);
         write::remove(&temp_dir)?;
         fs::rename(&root, &temp_dir).map_err(StoreError::io("move aside", root))?;
         write::flush_folder(&self.folder)?;
@@ -250,7 +253,7 @@ impl ReleaseDir {
     }
 
     fn is_folder(&self, id: &ReleaseId) -> bool {
-        fs::symlink_metadata(self.root_of(id)).is_ok_and(|found| found.is_dir())
+        fs::symlink_metadata(self.root_of(id)).is_ok_and(|metadata| metadata.is_dir())
     }
 
     pub(crate) fn root_of(&self, id: &ReleaseId) -> PathBuf {
@@ -262,7 +265,7 @@ impl ReleaseDir {
     }
 
     fn temp_path(&self, name: &str) -> PathBuf {
-        self.folder.join(format!("{UNFINISHED}{name}"))
+        self.folder.join(format!("{TEMP_PREFIX}{name}"))
     }
 
     /// The temporary directory for an archive whose release id is not yet known. `number` must be unique.

@@ -22,7 +22,8 @@ use crate::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Condition {
     Intact,
-    /// A hard-linked file has another mode or owner. That may have been meant for another release.
+    /// A hard-linked file has the wrong mode or owner. The change may have been made through another release that
+    /// shares the file.
     WrongAccess,
     Modified,
 }
@@ -35,62 +36,62 @@ pub(crate) fn needs_repair(
 ) -> Result<bool, StoreError> {
     let mut modified = false;
     // Entries below a replaced directory count as modified, even if they look intact through a symlink.
-    let mut gone: Vec<&Path> = Vec::new();
-    let conditions = parallel::map(&listing.0, |listed| match listing.is_layer(listed) {
-        true if originals.layers.of(&root.join(&listed.path))? == Some(listed.content) => {
+    let mut replaced_dirs: Vec<&Path> = Vec::new();
+    let conditions = parallel::map(&listing.0, |entry| match listing.is_layer(entry) {
+        true if originals.layers.get(&root.join(&entry.path))? == Some(entry.content) => {
             Ok(Condition::Intact)
         }
         true => Ok(Condition::Modified),
-        false => inspect(root, listed),
+        false => inspect(root, entry),
     });
-    for (listed, condition) in listing.0.iter().zip(conditions) {
-        let is_within = gone.iter().any(|folder| listed.path.starts_with(folder));
+    for (entry, condition) in listing.0.iter().zip(conditions) {
+        let is_within = replaced_dirs.iter().any(|folder| entry.path.starts_with(folder));
         let condition = if is_within { Condition::Modified } else { condition? };
         modified |= condition != Condition::Intact;
         if condition != Condition::Modified {
             continue;
         }
-        if !originals.has(listed)? {
-            return Err(tampered(root, listed));
+        if !originals.has(entry)? {
+            return Err(tampered(root, entry));
         }
-        if !is_within && listed.mark == EntryTag::Directory {
-            gone.push(&listed.path);
+        if !is_within && entry.tag == EntryTag::Directory {
+            replaced_dirs.push(&entry.path);
         }
     }
     Ok(modified)
 }
 
-fn tampered(root: &Path, listed: &ListingEntry) -> StoreError {
-    let why = format!("{} was modified", listed.path.display());
+fn tampered(root: &Path, entry: &ListingEntry) -> StoreError {
+    let why = format!("{} was modified", entry.path.display());
     StoreError::Tampered { path: root.to_owned(), why }
 }
 
-fn inspect(root: &Path, listed: &ListingEntry) -> Result<Condition, StoreError> {
-    let path = root.join(&listed.path);
-    let found = match fs::symlink_metadata(&path) {
-        Ok(found) => found,
+fn inspect(root: &Path, entry: &ListingEntry) -> Result<Condition, StoreError> {
+    let path = root.join(&entry.path);
+    let metadata = match fs::symlink_metadata(&path) {
+        Ok(metadata) => metadata,
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
             return Ok(Condition::Modified);
         }
         Err(error) => return Err(StoreError::io("inspect", path)(error)),
     };
-    let is_intact = match listed.mark {
-        EntryTag::Directory => found.is_dir(),
-        EntryTag::Link if !found.is_symlink() => false,
+    let is_intact = match entry.tag {
+        EntryTag::Directory => metadata.is_dir(),
+        EntryTag::Link if !metadata.is_symlink() => false,
         EntryTag::Link => {
             let target = fs::read_link(&path).map_err(StoreError::io("read the link", path))?;
-            hash_of(&target) == listed.content
+            hash_of(&target) == entry.content
         }
         EntryTag::File | EntryTag::Program => {
-            let executable = found.permissions().mode() & 0o100 != 0;
-            found.is_file()
-                && executable == (listed.mark == EntryTag::Program)
-                && read::content(&path)? == Some(listed.content)
+            let executable = metadata.permissions().mode() & 0o100 != 0;
+            metadata.is_file()
+                && executable == (entry.tag == EntryTag::Program)
+                && read::content(&path)? == Some(entry.content)
         }
     };
     // The mode of a private file depends on its ACL, and no other release shares it.
-    let is_shared = found.is_file() && 1 < found.nlink() && !listed.is_private();
-    let has_access = || (found.mode() & 0o7777, found.uid()) == (listed.mode(), geteuid().as_raw());
+    let is_shared = metadata.is_file() && metadata.nlink() > 1 && !entry.is_private();
+    let has_access = || (metadata.mode() & 0o7777, metadata.uid()) == (entry.mode(), geteuid().as_raw());
     Ok(match is_intact {
         false => Condition::Modified,
         true if is_shared && !has_access() => Condition::WrongAccess,
@@ -98,69 +99,70 @@ fn inspect(root: &Path, listed: &ListingEntry) -> Result<Condition, StoreError> 
     })
 }
 
-/// Restores all modified entries of the release, and returns their paths. The modified versions are moved to `aside`.
-/// `temp_path` is an unused path on the same file system.
+/// Restores all modified entries of the release, and returns their paths. The modified versions are moved to
+/// `modified_dir`. `temp_path` is an unused path on the same file system.
 pub(crate) fn repair(
     root: &Path,
     listing: &Listing,
     originals: &Originals,
-    aside: &Path,
+    modified_dir: &Path,
     temp_path: &Path,
 ) -> Result<Vec<PathBuf>, StoreError> {
-    let mut mended = Vec::new();
+    let mut repaired = Vec::new();
     // The listing order restores a directory before its contents.
-    for listed in &listing.0 {
-        match inspect(root, listed)? {
+    for entry in &listing.0 {
+        match inspect(root, entry)? {
             Condition::Intact => continue,
             Condition::WrongAccess => {
-                restore_access(&root.join(&listed.path), listed)?;
-                mended.push(listed.path.clone());
+                restore_access(&root.join(&entry.path), entry)?;
+                repaired.push(entry.path.clone());
                 continue;
             }
             Condition::Modified => (),
         }
         write::remove(temp_path)?;
-        if !originals.has(listed)? {
-            return Err(tampered(root, listed));
+        if !originals.has(entry)? {
+            return Err(tampered(root, entry));
         }
-        originals.put(listed, temp_path)?;
-        let target = root.join(&listed.path);
+        originals.restore(entry, temp_path)?;
+        let target = root.join(&entry.path);
         let folder = target.parent().unwrap_or(root);
         while_writable(folder, || {
-            set_aside(&target, aside, listed)?;
+            move_aside(&target, modified_dir, entry)?;
             fs::rename(temp_path, &target).map_err(StoreError::io("restore", &target))
         })?;
-        if listed.mark != EntryTag::Link {
-            let mode = Permissions::from_mode(listed.mode());
+        if entry.tag != EntryTag::Link {
+            let mode = Permissions::from_mode(entry.mode());
             fs::set_permissions(&target, mode).map_err(StoreError::io("make read-only", &target))?;
         }
         write::flush_folder(folder)?;
-        mended.push(listed.path.clone());
+        repaired.push(entry.path.clone());
     }
-    Ok(mended)
+    Ok(repaired)
 }
 
-fn restore_access(path: &Path, listed: &ListingEntry) -> Result<(), StoreError> {
-    let (file, found) = read::open(path)?;
+fn restore_access(path: &Path, entry: &ListingEntry) -> Result<(), StoreError> {
+    let (file, metadata) = read::open(path)?;
     let owner = geteuid().as_raw();
     // Even a change to the same owner would clear the file's capabilities.
-    let owned = if found.uid() == owner { Ok(()) } else { fchown(&file, Some(owner), None) };
-    owned
-        .and_then(|()| file.set_permissions(Permissions::from_mode(listed.mode())))
+    let chown_result = if metadata.uid() == owner { Ok(()) } else { fchown(&file, Some(owner), None) };
+    chown_result
+        .and_then(|()| file.set_permissions(Permissions::from_mode(entry.mode())))
         .map_err(StoreError::io("restore the permissions of", path))
 }
 
-/// Keeps only the latest version of each path, so that a file modified on every start does not fill the disk.
-fn set_aside(target: &Path, aside: &Path, listed: &ListingEntry) -> Result<(), StoreError> {
+/// Moves a modified entry into `modified_dir`. Keeps only the latest version of each path, so that a file modified on
+/// every start does not fill the disk.
+fn move_aside(target: &Path, modified_dir: &Path, entry: &ListingEntry) -> Result<(), StoreError> {
     match fs::symlink_metadata(target) {
         // Only root can move a read-only directory.
-        Ok(found) if found.is_dir() => fs::set_permissions(target, Permissions::from_mode(0o700))
+        Ok(metadata) if metadata.is_dir() => fs::set_permissions(target, Permissions::from_mode(0o700))
             .map_err(StoreError::io("make writable", target))?,
         Ok(_) => (),
         Err(_) => return Ok(()),
     }
-    let number: String = hash_of(&listed.path)[..8].iter().map(|byte| format!("{byte:02x}")).collect();
-    let folder = aside.join(number);
+    let path_hash: String = hash_of(&entry.path)[..8].iter().map(|byte| format!("{byte:02x}")).collect();
+    let folder = modified_dir.join(path_hash);
     write::remove(&folder)?;
     fs::create_dir_all(&folder).map_err(StoreError::io("create", &folder))?;
     let to = folder.join(target.file_name().unwrap_or_default());
@@ -177,7 +179,7 @@ pub(crate) fn while_writable(
     let before = fs::metadata(folder).map_err(StoreError::io("inspect", folder))?.permissions();
     let writable = Permissions::from_mode(before.mode() | 0o700);
     fs::set_permissions(folder, writable).map_err(StoreError::io("make writable", folder))?;
-    let done = work();
+    let result = work();
     fs::set_permissions(folder, before).map_err(StoreError::io("make read-only", folder))?;
-    done
+    result
 }

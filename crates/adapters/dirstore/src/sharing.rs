@@ -46,50 +46,53 @@ pub(crate) struct Unchanged<'a> {
 }
 
 impl Donor {
-    /// Creates `new` below `root` from this release's file `own`, and returns its size. Returns `None`, and creates
+    /// Creates `new` below `root` from this release's `original`, and returns its size. Returns `None`, and creates
     /// nothing, if the file is damaged or cannot be shared.
     pub(crate) fn share(
         &self,
-        own: &ListingEntry,
+        original: &ListingEntry,
         root: &Path,
         new: &ListingEntry,
     ) -> Result<Option<u64>, StoreError> {
-        let (from, to) = (self.root.join(&own.path), root.join(&new.path));
+        let from = self.root.join(&original.path);
+        let to = root.join(&new.path);
         let shared = match self.method {
             Method::Reflink => reflink(&from, &to, new),
-            Method::HardLink if own == new && !new.is_private() => hard_link(&from, &to, new),
+            Method::HardLink if original == new && !new.is_private() => hard_link(&from, &to, new),
             Method::HardLink => return Ok(None),
         };
         // After an error the caller copies the file, which works or reports a persistent error.
-        let intact = shared
-            .ok()
-            .flatten()
-            .filter(|(file, found)| read::hash(file, found.len()).is_ok_and(|hash| hash == new.content));
+        let intact = shared.ok().flatten().filter(|(file, metadata)| {
+            read::hash(file, metadata.len()).is_ok_and(|hash| hash == new.content)
+        });
         match intact {
-            Some((_, found)) => Ok(Some(found.len())),
+            Some((_, metadata)) => Ok(Some(metadata.len())),
             None => write::remove(&to).map(|()| None),
         }
     }
 }
 
-/// Returns the source, because its pages may be cached and those of a clone are not.
+/// Clones `from` to `to`. Returns the open source file for the caller to hash, because the source may be in the page
+/// cache and the clone is not.
 fn reflink(from: &Path, to: &Path, new: &ListingEntry) -> Result<Option<(File, Metadata)>, StoreError> {
-    let Some((source, found)) = read::open_regular(from)? else { return Ok(None) };
+    let Some((source, metadata)) = read::open_regular(from)? else { return Ok(None) };
     let target = write::create(to, 0o600)?;
     clone(&source, &target)
         .and_then(|()| target.set_permissions(Permissions::from_mode(new.mode())))
         .map_err(StoreError::io("clone", from))?;
     let cloned = target.metadata().map_err(StoreError::io("inspect", to))?;
-    Ok((cloned.len() == found.len()).then_some((source, found)))
+    Ok((cloned.len() == metadata.len()).then_some((source, metadata)))
 }
 
 fn hard_link(from: &Path, to: &Path, new: &ListingEntry) -> Result<Option<(File, Metadata)>, StoreError> {
     fs::hard_link(from, to).map_err(StoreError::io("link", to))?;
-    if new.mark == EntryTag::Program && capabilities::has(to)? {
+    if new.tag == EntryTag::Program && capabilities::has(to)? {
         return Ok(None);
     }
-    // Only an agent that is root has services with other accounts.
-    Ok(read::open_regular(to)?.filter(|(_, found)| found.mode() & 0o7777 == new.mode() && found.uid() == 0))
+    // Require root ownership: hard links are only used when services run under their own accounts, which needs an agent
+    // that runs as root.
+    Ok(read::open_regular(to)?
+        .filter(|(_, metadata)| metadata.mode() & 0o7777 == new.mode() && metadata.uid() == 0))
 }
 
 #[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
@@ -114,22 +117,22 @@ pub(crate) fn has_reflinks(temp_dir: &Path) -> bool {
 
 /// The files of the release in `root` that have further hard links.
 pub(crate) fn linked_files(root: &Path, listing: &Listing) -> Vec<(PathBuf, Metadata)> {
-    let files = listing.files().map(|listed| root.join(&listed.path));
-    let found = files.filter_map(|path| path.symlink_metadata().ok().map(|found| (path, found)));
-    found.filter(|(_, found)| found.is_file() && 1 < found.nlink()).collect()
+    let files = listing.files().map(|entry| root.join(&entry.path));
+    let metadata = files.filter_map(|path| path.symlink_metadata().ok().map(|metadata| (path, metadata)));
+    metadata.filter(|(_, metadata)| metadata.is_file() && metadata.nlink() > 1).collect()
 }
 
 /// Replaces linked files by copies with the same mode and time. Prepares them in the new directory `temp_dir`.
 pub(crate) fn unshare(files: &[(PathBuf, Metadata)], temp_dir: &Path) -> Result<(), StoreError> {
     fs::DirBuilder::new().mode(0o700).create(temp_dir).map_err(StoreError::io("create", temp_dir))?;
     let copy = |number: usize| temp_dir.join(number.to_string());
-    for (number, (path, found)) in files.iter().enumerate() {
+    for (number, (path, metadata)) in files.iter().enumerate() {
         fs::copy(path, copy(number))
-            .and_then(|_| File::open(copy(number))?.set_modified(found.modified()?))
+            .and_then(|_| File::open(copy(number))?.set_modified(metadata.modified()?))
             .map_err(StoreError::io("copy", path))?;
         capabilities::copy(path, &copy(number))?;
     }
-    // A power cut must not replace a file by an unwritten copy.
+    // Flush before renaming, so that a power loss cannot replace a file with a copy whose data is not on disk.
     File::open(temp_dir).and_then(|folder| flush(&folder)).map_err(StoreError::io("flush", temp_dir))?;
     files.iter().enumerate().try_for_each(|(number, (path, _))| {
         fs::rename(copy(number), path).map_err(StoreError::io("replace", path))

@@ -3,7 +3,7 @@
 use std::{path::Path, sync::Arc};
 
 use model::{Release, ReleaseId, Schema, definition::Definition};
-use ports::store::{NotARelease, Target};
+use ports::store::{ResolveSourceError, Target};
 
 #[derive(Debug, Clone)]
 pub(crate) struct Summary {
@@ -21,17 +21,17 @@ impl Summary {
         }
     }
 
-    pub(crate) fn release(&self, id: ReleaseId, source: &str) -> Result<Release, NotARelease> {
+    pub(crate) fn release(&self, id: ReleaseId, source: &str) -> Result<Release, ResolveSourceError> {
         match self.manifest.clone() {
             Ok((schema, definition)) => {
                 let migrates =
                     self.has_migrate_script || definition.as_deref().is_some_and(Definition::migrates);
                 Ok(Release { id, source: source.to_owned(), migrates, schema, definition, secrets: None })
             }
-            Err(error) => Err(NotARelease::Invalid {
+            Err(error) => Err(ResolveSourceError::Invalid {
                 source_name: source.to_owned(),
                 problem: format!("{}: {}", manifest::FILE, error.problem),
-                next: error.next.to_owned(),
+                next: error.hint.to_owned(),
             }),
         }
     }

@@ -70,10 +70,10 @@ impl TestStore {
     }
 
     /// Verifies and prepares the release, as before a service start. Returns its root.
-    async fn begin(&self, release: &Release) -> PathBuf {
+    async fn prepare_start(&self, release: &Release) -> PathBuf {
         let root = self.store.verify(&release.id).await.expect("verify");
         let service = "web".parse().expect("name should be valid");
-        self.store.begin(&release.id, &service, None).await.expect("prepare the release");
+        self.store.prepare_start(&release.id, &service, None).await.expect("prepare the release");
         root
     }
 
@@ -87,14 +87,17 @@ impl TestStore {
     }
 
     async fn resolve(&self, root: &Path) -> Release {
-        self.store.resolve(text(root)).await.unwrap_or_else(|error| panic!("{}: {error:?}", root.display()))
+        self.store
+            .resolve(path_str(root))
+            .await
+            .unwrap_or_else(|error| panic!("{}: {error:?}", root.display()))
     }
 
     /// The error message with which `root` is rejected.
     async fn resolve_error(&self, root: &Path) -> String {
-        match self.store.resolve(text(root)).await {
-            Err(NotARelease::Invalid { source_name, problem, .. }) => {
-                assert_eq!(source_name, text(root));
+        match self.store.resolve(path_str(root)).await {
+            Err(ResolveSourceError::Invalid { source_name, problem, .. }) => {
+                assert_eq!(source_name, path_str(root));
                 problem
             }
             other => panic!("{} was {other:?}", root.display()),
@@ -107,13 +110,13 @@ impl TestStore {
         assert!(!self.names().contains(release.id.as_str()), "a failed attempt left a release");
         assert!(
             !self.names().iter().any(|name| name.starts_with(".tmp-")),
-            "a failed attempt left something"
+            "a failed attempt left temporary files"
         );
         (fault.kind, Chain(&fault).to_string())
     }
 }
 
-fn text(path: &Path) -> &str {
+fn path_str(path: &Path) -> &str {
     path.to_str().expect("path should be UTF-8")
 }
 
@@ -139,12 +142,12 @@ impl Fixture for TestStore {
         if migrates {
             write(&root, "bin/migrate", "#!/bin/sh\n", 0o755);
         }
-        text(&root).to_owned()
+        path_str(&root).to_owned()
     }
     async fn not_a_release(&self) -> String {
         let root = self.folder.path().join("empty");
         fs::create_dir_all(&root).expect("create the source");
-        text(&root).to_owned()
+        path_str(&root).to_owned()
     }
     async fn withdraw(&self, source: &str) {
         fs::remove_dir_all(source).expect("remove the source");
@@ -190,26 +193,26 @@ async fn id_depends_only_on_content() {
     fs::remove_file(two.join("other")).unwrap();
     fs::remove_file(two.join("run")).unwrap();
     symlink("./bin/serve", two.join("run")).unwrap();
-    let linked_otherwise = fixture.resolve(&two).await.id;
+    let relinked = fixture.resolve(&two).await.id;
     fs::remove_dir(two.join("empty")).unwrap();
     let without_folder = fixture.resolve(&two).await.id;
-    let ids = BTreeSet::from([first.id, with_extra, executable, renamed, linked_otherwise, without_folder]);
+    let ids = BTreeSet::from([first.id, with_extra, executable, renamed, relinked, without_folder]);
     assert_eq!(ids.len(), 6, "two of them share an id");
 }
 
 #[tokio::test]
 async fn invalid_release_errors_name_the_cause() {
     let fixture = TestStore::new().await;
-    let refused = fixture.resolve_error(Path::new("relative/path")).await;
-    assert_eq!(refused, "must be the absolute path of a directory");
+    let error = fixture.resolve_error(Path::new("relative/path")).await;
+    assert_eq!(error, "must be the absolute path of a directory");
 
     let root = fixture.release();
-    let refused = fixture.resolve_error(&root.join("gone")).await;
-    assert_eq!(refused, format!("there is no directory {}/gone on this host", root.display()));
-    let refused = fixture.resolve_error(&root.join("bin/serve/below")).await;
-    assert!(refused.starts_with("there is no directory"), "{refused}");
-    let refused = fixture.resolve_error(&root.join("bin/serve")).await;
-    assert_eq!(refused, format!("{}/bin/serve is not a directory", root.display()));
+    let error = fixture.resolve_error(&root.join("gone")).await;
+    assert_eq!(error, format!("there is no directory {}/gone on this host", root.display()));
+    let error = fixture.resolve_error(&root.join("bin/serve/below")).await;
+    assert!(error.starts_with("there is no directory"), "{error}");
+    let error = fixture.resolve_error(&root.join("bin/serve")).await;
+    assert_eq!(error, format!("{}/bin/serve is not a directory", root.display()));
 
     write(&root, "bin/migrate", "", 0o644);
     assert_eq!(fixture.resolve_error(&root).await, "bin/migrate is not executable; chmod +x it");
@@ -225,31 +228,31 @@ async fn escaping_links_and_special_files_are_rejected() {
     let fixture = TestStore::new().await;
     let root = fixture.release();
     symlink("../../other", root.join("bin/other")).unwrap();
-    let refused = fixture.resolve_error(&root).await;
+    let error = fixture.resolve_error(&root).await;
     assert!(
-        refused.starts_with("bin/other is a link to ../../other, which points outside the release"),
-        "{refused}"
+        error.starts_with("bin/other is a link to ../../other, which points outside the release"),
+        "{error}"
     );
     fs::remove_file(root.join("bin/other")).unwrap();
 
     let socket = UnixListener::bind(root.join("socket")).unwrap();
-    let refused = fixture.resolve_error(&root).await;
-    assert_eq!(refused, "socket is a socket; only files, directories and links are allowed");
+    let error = fixture.resolve_error(&root).await;
+    assert_eq!(error, "socket is a socket; only files, directories and links are allowed");
     drop(socket);
     fs::remove_file(root.join("socket")).unwrap();
 
     let fifo = rustix::fs::FileType::Fifo;
     rustix::fs::mknodat(rustix::fs::CWD, root.join("pipe"), fifo, rustix::fs::Mode::RUSR, 0).unwrap();
-    let refused = fixture.resolve_error(&root).await;
-    assert_eq!(refused, "pipe is a pipe; only files, directories and links are allowed");
+    let error = fixture.resolve_error(&root).await;
+    assert_eq!(error, "pipe is a pipe; only files, directories and links are allowed");
 }
 
 #[tokio::test]
 async fn devices_are_refused() {
     let fixture = TestStore::new().await;
     // Creating a device needs privileges, so use the existing ones.
-    let refused = fixture.resolve_error(Path::new("/dev")).await;
-    assert!(refused.contains("only files, directories and links are allowed"), "{refused}");
+    let error = fixture.resolve_error(Path::new("/dev")).await;
+    assert!(error.contains("only files, directories and links are allowed"), "{error}");
 }
 
 #[tokio::test]
@@ -283,9 +286,12 @@ async fn missing_or_changed_source_is_not_staged() {
     let release = fixture.resolve(&root).await;
     write(&root, "bin/serve", "changed", 0o755);
     let (kind, message) = fixture.stage_fault(&release).await;
-    let now = fixture.resolve(&root).await.id;
+    let changed_id = fixture.resolve(&root).await.id;
     assert_eq!(kind, FaultKind::Permanent);
-    assert!(message.contains(&format!("now contains {now}: it was changed since the push")), "{message}");
+    assert!(
+        message.contains(&format!("now contains {changed_id}: it was changed since the push")),
+        "{message}"
+    );
 
     write(&root, "bin/serve", "changed", 0o644);
     let (kind, message) = fixture.stage_fault(&release).await;
@@ -332,11 +338,11 @@ async fn open_removes_leftover_temporary_files() {
     let fixture = TestStore::new().await;
     let release = fixture.resolve(&fixture.release()).await;
     fixture.store.stage(&release, &Progress::ignored()).await.expect("release should be staged");
-    let left = fixture.releases().join(".tmp-dir-0123/deep");
-    fs::create_dir_all(&left).unwrap();
-    fs::write(left.join("file"), "half").unwrap();
+    let leftover = fixture.releases().join(".tmp-dir-0123/deep");
+    fs::create_dir_all(&leftover).unwrap();
+    fs::write(leftover.join("file"), "half").unwrap();
     fs::write(fixture.releases().join(".tmp-order"), "half").unwrap();
-    fs::set_permissions(&left, Permissions::from_mode(0o555)).unwrap();
+    fs::set_permissions(&leftover, Permissions::from_mode(0o555)).unwrap();
     let store = Store::open(fixture.releases(), KEEP).expect("reopen the store");
     assert_eq!(fixture.names(), BTreeSet::from([".order".to_owned(), release.id.to_string()]));
     store.verify(&release.id).await.expect("release should be intact");
@@ -355,7 +361,7 @@ async fn staging_order_survives_restart() {
     let store = Store::open(fixture.releases(), 2).expect("reopen the store");
     let removed = store.collect(&BTreeSet::new()).await.expect("collect");
     assert_eq!(removed, [releases[1].id.clone()]);
-    assert_eq!(fixture.names().len(), KEEP, "two releases and the order");
+    assert_eq!(fixture.names().len(), KEEP, "expected two releases and the .order file");
 }
 
 #[tokio::test]
@@ -386,5 +392,5 @@ async fn concurrent_staging_succeeds() {
 }
 
 mod changes;
-mod kept;
 mod readers;
+mod stored_releases;

@@ -29,9 +29,9 @@ use crate::{
 
 const BUFFER_BYTES: usize = 128 * 1024;
 /// Matches Linux's `PATH_MAX`.
-const PATH_BYTES: usize = 4096;
+const MAX_PATH_BYTES: usize = 4096;
 /// Maximum number of path components.
-const DEPTH: usize = 256;
+const MAX_DEPTH: usize = 256;
 /// Bytes written between background flushes and free space checks.
 const FLUSH_INTERVAL_BYTES: u64 = 32 << 20;
 
@@ -69,12 +69,12 @@ impl Bounds for ReleaseDir {
 pub(crate) struct Tree<'a> {
     root: &'a Path,
     bounds: &'a dyn Bounds,
-    found: HashMap<PathBuf, (Entry, FileHash)>,
+    entries: HashMap<PathBuf, (Entry, FileHash)>,
     bytes: u64,
     /// The part of `bytes` that takes new disk space.
     written_bytes: u64,
     name_bytes: u64,
-    /// A client's temporary copy needs none.
+    /// `None` on a client, whose temporary copy need not be durable.
     flusher: Option<Flusher>,
     buffer: Vec<u8>,
 }
@@ -84,20 +84,21 @@ impl<'a> Tree<'a> {
     pub(crate) fn new(root: &'a Path, bounds: &'a dyn Bounds) -> Result<Self, StoreError> {
         fs::create_dir(root).map_err(StoreError::io("create", root))?;
         if let Some(store) = bounds.release_dir() {
-            crate::isolation::close(&store.folder, root)
+            crate::isolation::restrict(&store.folder, root)
                 .map_err(StoreError::io("restrict access to", root))?;
         }
         let flusher = bounds.release_dir().map(|_| Flusher::begin(root)).transpose()?;
-        let (found, buffer) = (HashMap::new(), vec![0; BUFFER_BYTES]);
-        Ok(Self { root, bounds, found, bytes: 0, written_bytes: 0, name_bytes: 0, flusher, buffer })
+        let entries = HashMap::new();
+        let buffer = vec![0; BUFFER_BYTES];
+        Ok(Self { root, bounds, entries, bytes: 0, written_bytes: 0, name_bytes: 0, flusher, buffer })
     }
 
     pub(crate) fn folder(&mut self, path: &Path, mode: u32) -> Result<(), StoreError> {
         if path.as_os_str().is_empty() {
             return Ok(());
         }
-        let known = self.found.get(path).is_some_and(|(entry, _)| entry.kind == Kind::Directory);
-        if !known {
+        let exists = self.entries.get(path).is_some_and(|(entry, _)| entry.kind == Kind::Directory);
+        if !exists {
             self.create_parents(path)?;
             self.make_folder(path)?;
         }
@@ -121,7 +122,8 @@ impl<'a> Tree<'a> {
         self.create_parents(path)?;
         let target = self.root.join(path);
         let mut file = write::create(&target, 0o600)?;
-        let (mut hash, mut bytes) = (Sha256::new(), 0);
+        let mut hash = Sha256::new();
+        let mut bytes = 0;
         loop {
             let count = match from.read(&mut self.buffer) {
                 Ok(0) => break,
@@ -138,7 +140,7 @@ impl<'a> Tree<'a> {
             return Err(StoreError::InvalidRelease(format!("it is truncated in {}", path.display())));
         }
         let hash = hash.finalize().into();
-        self.finish(path, &file, mode, bytes, hash).map(|()| hash)
+        self.finish_file(path, &file, mode, bytes, hash).map(|()| hash)
     }
 
     /// Copies a scanned file from below `source`, with its capabilities.
@@ -150,14 +152,15 @@ impl<'a> Tree<'a> {
     ) -> Result<(), StoreError> {
         self.create_parents(&entry.path)?;
         let target = self.root.join(&entry.path);
-        let (mut file, mut bytes) = (write::create(&target, 0o600)?, 0);
+        let mut file = write::create(&target, 0o600)?;
+        let mut bytes = 0;
         let hash = read::file(source, entry, |chunk| {
             bytes += chunk.len() as u64;
             count(chunk.len() as u64);
             self.grow(chunk.len() as u64)?;
             file.write_all(chunk).map_err(StoreError::io("write", &target))
         })?;
-        self.finish(&entry.path, &file, ListingEntry::new(entry, hash).mode(), bytes, hash)?;
+        self.finish_file(&entry.path, &file, ListingEntry::new(entry, hash).mode(), bytes, hash)?;
         capabilities::copy(&source.join(&entry.path), &target)
     }
 
@@ -174,50 +177,53 @@ impl<'a> Tree<'a> {
                 return Err(appears_twice(&file.path));
             }
         }
-        // One of the files may have the path of another one's parent.
+        // Check again: the loop above may have created a parent directory at the path of another file in the batch.
         if let Some(file) = files.iter().find(|file| self.has(&file.path)) {
             return Err(appears_twice(&file.path));
         }
         let kind = |file: &Unchanged<'_>, bytes| Kind::File { executable: file.mode & 0o100 != 0, bytes };
         let root = self.root;
         let sizes = parallel::map(files, |file| {
-            let others = read::others(&kind(file, 0), file.mode);
-            let entry = Entry { path: file.path.clone(), kind: kind(file, 0), others };
+            let other_bits = read::other_bits(&kind(file, 0), file.mode);
+            let entry = Entry { path: file.path.clone(), kind: kind(file, 0), other_bits };
             donor.share(file.original, root, &ListingEntry::new(&entry, file.original.content))
         });
-        let mut rest = Vec::new();
+        let mut to_copy = Vec::new();
         for (file, size) in files.iter().zip(sizes) {
             let Some(bytes) = size? else {
-                rest.push(file);
+                to_copy.push(file);
                 continue;
             };
             self.bytes = self.bytes.saturating_add(bytes);
             self.record(&file.path, kind(file, bytes), file.mode, file.original.content)?;
         }
-        Ok(rest)
+        Ok(to_copy)
     }
 
     /// Unpacks a hard link as a copy of the earlier file `first`.
     pub(crate) fn hard_link(&mut self, path: &Path, first: &Path) -> Result<(), StoreError> {
-        let Some((Entry { kind: Kind::File { executable, bytes }, others, .. }, hash)) =
-            self.found.get(first)
+        let Some((Entry { kind: Kind::File { executable, bytes }, other_bits, .. }, hash)) =
+            self.entries.get(first)
         else {
-            let (path, first) = (path.display(), first.display());
+            let path = path.display();
+            let first = first.display();
             return Err(StoreError::InvalidRelease(format!(
                 "{path} is a hard link to {first}, which is not an earlier file in the archive"
             )));
         };
         // Use the permissions of the original.
-        let mode = 0o600 | u32::from(*others) | if *executable { 0o100 } else { 0 };
-        let (bytes, hash) = (*bytes, *hash);
+        let mode = 0o600 | u32::from(*other_bits) | if *executable { 0o100 } else { 0 };
+        let bytes = *bytes;
+        let hash = *hash;
         self.create_parents(path)?;
         self.grow(bytes)?;
         let target = self.root.join(path);
-        // Where case is ignored, as on macOS, `target` may be an earlier link, which `fs::copy` would write through.
+        // On a case-insensitive file system, as on macOS, `target` may name an earlier symlink, which `fs::copy` would
+        // write through.
         let mut file = write::create(&target, 0o600)?;
         let copied = File::open(self.root.join(first)).and_then(|mut from| io::copy(&mut from, &mut file));
         copied.map_err(StoreError::io("write", &target))?;
-        self.finish(path, &file, mode, bytes, hash)
+        self.finish_file(path, &file, mode, bytes, hash)
     }
 
     /// Adds a layer as a hard link to `file`, whose hash is known.
@@ -225,18 +231,19 @@ impl<'a> Tree<'a> {
         self.create_parents(path)?;
         let target = self.root.join(path);
         fs::hard_link(file, &target).map_err(StoreError::io("link", &target))?;
-        let (file, found) = read::open(&target)?;
-        self.grow(found.len())?;
-        self.finish(path, &file, PRIVATE, found.len(), hash)
+        let (file, metadata) = read::open(&target)?;
+        self.grow(metadata.len())?;
+        self.finish_file(path, &file, PRIVATE, metadata.len(), hash)
     }
 
     pub(crate) fn has(&self, path: &Path) -> bool {
-        self.found.contains_key(path)
+        self.entries.contains_key(path)
     }
 
     /// The hash of each regular file.
     pub(crate) fn into_hashes(self) -> HashMap<PathBuf, FileHash> {
-        let files = self.found.into_iter().filter(|(_, (entry, _))| matches!(entry.kind, Kind::File { .. }));
+        let files =
+            self.entries.into_iter().filter(|(_, (entry, _))| matches!(entry.kind, Kind::File { .. }));
         files.map(|(path, (_, hash))| (path, hash)).collect()
     }
 
@@ -247,7 +254,7 @@ impl<'a> Tree<'a> {
         self.record(path, Kind::Link { target: target.to_owned() }, 0o777, [0; 32])
     }
 
-    fn finish(
+    fn finish_file(
         &mut self,
         path: &Path,
         file: &File,
@@ -256,16 +263,16 @@ impl<'a> Tree<'a> {
         hash: FileHash,
     ) -> Result<(), StoreError> {
         self.record(path, Kind::File { executable: mode & 0o100 != 0, bytes }, mode, hash)?;
-        let mode = self.found.get(path).map_or(0, |(entry, hash)| ListingEntry::new(entry, *hash).mode());
-        let closed = file.set_permissions(Permissions::from_mode(mode));
-        closed.map_err(StoreError::io("make read-only", self.root.join(path)))
+        let mode = self.entries.get(path).map_or(0, |(entry, hash)| ListingEntry::new(entry, *hash).mode());
+        let result = file.set_permissions(Permissions::from_mode(mode));
+        result.map_err(StoreError::io("make read-only", self.root.join(path)))
     }
 
     fn record(&mut self, path: &Path, kind: Kind, mode: u32, hash: FileHash) -> Result<(), StoreError> {
-        let others = read::others(&kind, mode);
+        let other_bits = read::other_bits(&kind, mode);
         let target = if let Kind::Link { target } = &kind { target.as_os_str().len() } else { 0 };
         self.name_bytes += (path.as_os_str().len() + target) as u64;
-        self.found.insert(path.to_owned(), (Entry { path: path.to_owned(), kind, others }, hash));
+        self.entries.insert(path.to_owned(), (Entry { path: path.to_owned(), kind, other_bits }, hash));
         self.check()
     }
 
@@ -283,7 +290,7 @@ impl<'a> Tree<'a> {
 
     fn check(&self) -> Result<(), StoreError> {
         self.bounds
-            .problem(self.found.len(), self.bytes, self.name_bytes)
+            .problem(self.entries.len(), self.bytes, self.name_bytes)
             .map_or(Ok(()), |problem| Err(StoreError::InvalidRelease(problem)))
     }
 
@@ -293,16 +300,17 @@ impl<'a> Tree<'a> {
             return Err(appears_twice(path));
         }
         let mut missing = Vec::new();
-        for around in path.ancestors().skip(1).filter(|around| !around.as_os_str().is_empty()) {
-            match self.found.get(around) {
+        for ancestor in path.ancestors().skip(1).filter(|ancestor| !ancestor.as_os_str().is_empty()) {
+            match self.entries.get(ancestor) {
                 Some((Entry { kind: Kind::Directory, .. }, _)) => break,
                 Some(_) => {
-                    let (path, around) = (path.display(), around.display());
+                    let path = path.display();
+                    let ancestor = ancestor.display();
                     return Err(StoreError::InvalidRelease(format!(
-                        "{path} is below {around}, which is not a directory"
+                        "{path} is below {ancestor}, which is not a directory"
                     )));
                 }
-                None => missing.push(around),
+                None => missing.push(ancestor),
             }
         }
         for folder in missing.into_iter().rev() {
@@ -314,17 +322,17 @@ impl<'a> Tree<'a> {
 
     /// Validates the tree, makes it read-only and flushes it. Returns the listing, and whether the release has a migration.
     pub(crate) fn end(self) -> Result<(Listing, bool), StoreError> {
-        let mut found: Vec<(Entry, FileHash)> = self.found.into_values().collect();
-        found.sort_unstable_by(|(one, _), (other, _)| content::order(&one.path, &other.path));
-        let listing = Listing(found.iter().map(|(entry, hash)| ListingEntry::new(entry, *hash)).collect());
-        let entries: Vec<Entry> = found.into_iter().map(|(entry, _)| entry).collect();
+        let mut sorted: Vec<(Entry, FileHash)> = self.entries.into_values().collect();
+        sorted.sort_unstable_by(|(one, _), (other, _)| content::order(&one.path, &other.path));
+        let listing = Listing(sorted.iter().map(|(entry, hash)| ListingEntry::new(entry, *hash)).collect());
+        let entries: Vec<Entry> = sorted.into_iter().map(|(entry, _)| entry).collect();
         let check_links =
             if self.bounds.release_dir().is_some() { links::check } else { links::check_for_upload };
         check_links(self.root, &entries).map_err(StoreError::InvalidRelease)?;
         layers::check(self.root, &listing)?;
-        let migrates = crate::read::migrates(self.root, &entries, self.bounds.target())?;
-        for listed in listing.0.iter().rev().filter(|listed| listed.mark == EntryTag::Directory) {
-            write::make_read_only(&self.root.join(&listed.path), listed.mode())?;
+        let migrates = crate::read::check_entry_points(self.root, &entries, self.bounds.target())?;
+        for entry in listing.0.iter().rev().filter(|entry| entry.tag == EntryTag::Directory) {
+            write::make_read_only(&self.root.join(&entry.path), entry.mode())?;
         }
         write::make_read_only(self.root, write::READ_ONLY)?;
         self.flusher.map_or(Ok(()), Flusher::end).map_err(StoreError::io("flush", self.root))?;
@@ -338,12 +346,12 @@ fn appears_twice(path: &Path) -> StoreError {
 
 /// Normalizes an entry's path, and rejects paths that escape the root. An empty result is the root itself.
 pub(crate) fn relative_path(path: &Path) -> Result<PathBuf, StoreError> {
-    if PATH_BYTES < path.as_os_str().len() {
-        return Err(StoreError::InvalidRelease(format!("it has a path of more than {PATH_BYTES} bytes")));
+    if path.as_os_str().len() > MAX_PATH_BYTES {
+        return Err(StoreError::InvalidRelease(format!("it has a path of more than {MAX_PATH_BYTES} bytes")));
     }
-    if DEPTH < path.components().count() {
+    if path.components().count() > MAX_DEPTH {
         return Err(StoreError::InvalidRelease(format!(
-            "it has a path that is more than {DEPTH} levels deep"
+            "it has a path that is more than {MAX_DEPTH} levels deep"
         )));
     }
     let mut relative_path = PathBuf::new();

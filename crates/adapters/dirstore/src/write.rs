@@ -18,9 +18,9 @@ pub(crate) fn make_read_only(folder: &Path, mode: u32) -> Result<(), StoreError>
 }
 
 /// Copies a file with its staged mode and capabilities, and flushes it.
-pub(crate) fn put_file(from: &Path, listed: &ListingEntry, to: &Path) -> Result<(), StoreError> {
+pub(crate) fn put_file(from: &Path, entry: &ListingEntry, to: &Path) -> Result<(), StoreError> {
     fs::copy(from, to)
-        .and_then(|_| fs::set_permissions(to, Permissions::from_mode(listed.mode())))
+        .and_then(|_| fs::set_permissions(to, Permissions::from_mode(entry.mode())))
         .map_err(StoreError::io("copy", from))?;
     capabilities::copy(from, to)?;
     File::open(to).and_then(|file| file.sync_all()).map_err(StoreError::io("flush", to))

@@ -24,11 +24,11 @@ async fn main() {
     for _ in 0..4 {
         needs = Some(nix.build(&Recipe { pad: 50, needs, ..Recipe::default() }));
     }
-    let path = needs.expect("four were built");
+    let path = needs.expect("at least one path should be built");
     nix.sign(&path, "cache-1");
     nix.publish(&path);
-    nix.forget();
-    let release = store.resolve(&path).await.expect("it is in the cache");
+    nix.collect_garbage();
+    let release = store.resolve(&path).await.expect("resolve");
     let cache = nix.cache();
     let key = nix.key.clone();
     let mut bare = Vec::new();
@@ -39,15 +39,15 @@ async fn main() {
         let caches = ["--option", "substituters", &cache, "--option", "trusted-public-keys", &key];
         nix.run("nix-store", &[&["--realise", path.as_str()][..], &caches[..]].concat());
         bare.push(began.elapsed());
-        nix.forget();
+        nix.collect_garbage();
         let began = Instant::now();
-        store.stage(&release, &Progress::ignored()).await.expect("it is fetched");
+        store.stage(&release, &Progress::ignored()).await.expect("stage");
         staged.push(began.elapsed());
         let began = Instant::now();
         store.verify(&release.id).await.expect("verify");
         verified.push(began.elapsed());
-        std::fs::remove_file(nix.path("state/nix/roots").join(release.id.as_str())).expect("its root");
-        nix.forget();
+        std::fs::remove_file(nix.path("state/nix/roots").join(release.id.as_str())).expect("remove GC root");
+        nix.collect_garbage();
     }
     let median = |mut times: Vec<Duration>| {
         times.sort();

@@ -29,10 +29,10 @@ const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(45);
 /// Maximum listing size. A listing takes a few hundred bytes per file.
 const MAX_LISTING_BYTES: u64 = 64 << 20;
 /// Maximum length of a symlink chain.
-const LINKS: usize = 5;
+const MAX_LINKS: usize = 5;
 
 /// One release in one cache.
-struct Cached<'a> {
+struct CachedRelease<'a> {
     store: &'a Inner,
     cache: &'a str,
     path: &'a StorePath,
@@ -40,7 +40,7 @@ struct Cached<'a> {
     listing: String,
 }
 
-impl Cached<'_> {
+impl CachedRelease<'_> {
     fn invalid(&self, problem: String) -> StoreError {
         let path = self.path.to_string();
         match self.store.options.target {
@@ -54,40 +54,40 @@ impl Cached<'_> {
         self.follow(Location::new(self.path, name), name).await
     }
 
-    async fn follow(&self, mut place: Location, name: &str) -> Result<(Location, Node), StoreError> {
-        for _ in 0..LINKS {
-            let entry = if place.path() == self.path {
-                listing::node_at(&place, &self.listing)
+    async fn follow(&self, mut location: Location, name: &str) -> Result<(Location, Node), StoreError> {
+        for _ in 0..MAX_LINKS {
+            let entry = if location.path() == self.path {
+                listing::node_at(&location, &self.listing)
             } else {
-                listing::node_at(&place, &self.store.listing(self.cache, &place).await?)
+                listing::node_at(&location, &self.store.listing(self.cache, &location).await?)
             };
             let entry = entry.map_err(|why| unreadable("list the contents of a path", why))?;
-            let Node::Symlink(target) = entry else { return Ok((place, entry)) };
-            place = place.follow(&self.store.options.store_dir, &target).ok_or_else(|| {
-                self.invalid(format!("{place} is a link to {target}, which is outside the store"))
+            let Node::Symlink(target) = entry else { return Ok((location, entry)) };
+            location = location.follow(&self.store.options.store_dir, &target).ok_or_else(|| {
+                self.invalid(format!("{location} is a link to {target}, which is outside the store"))
             })?;
         }
-        Err(self.invalid(format!("{name} is behind more than {LINKS} symbolic links")))
+        Err(self.invalid(format!("{name} is behind more than {MAX_LINKS} symbolic links")))
     }
 
-    /// The digest serves only a warning, so an error leaves it unknown.
+    /// Hashes `bin/contract`. Errors give an unknown digest instead of failing, because it is only used for a warning.
     async fn contract_digest(&self, bin: &Location) -> ContractDigest {
-        let Ok((place, Node::File)) = self.follow(bin.join("contract"), "bin/contract").await else {
+        let Ok((location, Node::File)) = self.follow(bin.join("contract"), "bin/contract").await else {
             return ContractDigest(None);
         };
-        let invocation = download_command(["store", "cat", "--store", self.cache, &place.to_string()]);
+        let invocation = download_command(["store", "cat", "--store", self.cache, &location.to_string()]);
         manifest::contract_digest(&self.store.nix.output(invocation).await.unwrap_or_default())
     }
 
     async fn manifest(&self) -> Result<Manifest, StoreError> {
-        let place = match self.find(manifest::FILE).await? {
-            (place, Node::Missing) if place == Location::new(self.path, manifest::FILE) => {
+        let location = match self.find(manifest::FILE).await? {
+            (location, Node::Missing) if location == Location::new(self.path, manifest::FILE) => {
                 return Ok(Manifest::default());
             }
-            (place, Node::File) => place,
-            (place, _) => return Err(self.invalid(format!("{place} is not a regular file"))),
+            (location, Node::File) => location,
+            (location, _) => return Err(self.invalid(format!("{location} is not a regular file"))),
         };
-        let invocation = download_command(["store", "cat", "--store", self.cache, &place.to_string()]);
+        let invocation = download_command(["store", "cat", "--store", self.cache, &location.to_string()]);
         manifest::parse(self.store.nix.output(invocation).await?.as_bytes()).map_err(StoreError::Manifest)
     }
 }
@@ -101,7 +101,7 @@ fn download_command<const N: usize>(args: [&str; N]) -> Invocation {
 impl Inner {
     pub(crate) async fn cached_release(&self, cache: &str, path: &StorePath) -> Result<Release, StoreError> {
         let target = self.options.target;
-        if Index::is_named(&path.release()) {
+        if Index::is_index(&path.release()) {
             if target == Target::Service {
                 return Err(StoreError::WrongTarget { path: path.to_string(), actual: Target::System });
             }
@@ -110,7 +110,7 @@ impl Inner {
             return Index::parse(path, json.as_bytes()).map(|_| content::system(path));
         }
         let listing = self.listing(cache, &Location::new(path, "bin")).await?;
-        let cached = Cached { store: self, cache, path, listing };
+        let cached = CachedRelease { store: self, cache, path, listing };
         let (bin, node) = cached.find("bin").await?;
         let (serve, migrate, contract, switch) = match node {
             Node::Directory { serve, migrate, contract, switch } => (serve, migrate, contract, switch),
@@ -144,16 +144,16 @@ impl Inner {
         })
     }
 
-    /// The listing of the store path that contains `place`.
-    async fn listing(&self, cache: &str, place: &Location) -> Result<String, StoreError> {
-        if let Some(listing) = self.published_listing(cache, place).await {
+    /// The listing of the store path that contains `location`.
+    async fn listing(&self, cache: &str, location: &Location) -> Result<String, StoreError> {
+        if let Some(listing) = self.published_listing(cache, location).await {
             return Ok(listing);
         }
         let invocation =
-            download_command(["store", "ls", "--json", "-R", "--store", cache, place.path().as_str()]);
+            download_command(["store", "ls", "--json", "-R", "--store", cache, location.path().as_str()]);
         match self.nix.output(invocation).await {
-            Err(StoreError::Nix { source, .. }) if place.listing(cache).is_some() => {
-                Err(StoreError::NotListed { place: place.to_string(), cache: cache.to_owned(), source })
+            Err(StoreError::Nix { source, .. }) if location.listing_url(cache).is_some() => {
+                Err(StoreError::NotListed { place: location.to_string(), cache: cache.to_owned(), source })
             }
             root => Ok(format!("{{\"root\":{}}}", root?)),
         }
@@ -164,7 +164,7 @@ impl Inner {
     /// Nix downloads and decompresses the file, so that its credentials, certificates and proxies apply. Nix needs a
     /// temporary store for the download.
     async fn published_listing(&self, cache: &str, place: &Location) -> Option<String> {
-        let address = place.listing(cache)?;
+        let address = place.listing_url(cache)?;
         let number = self.listings.fetch_add(1, Ordering::Relaxed);
         let temp_store = self.options.cache_dir.canonicalize().ok()?.join(format!("listing-{number}"));
         let _ = atomicfile::remove_tree(&temp_store);
@@ -181,7 +181,8 @@ impl Inner {
         let fetched = self.nix.output(invocation.option("download-attempts", "1")).await;
         let read = match fetched {
             Ok(output) => {
-                let (place, temp_store) = (place.clone(), temp_store.clone());
+                let place = place.clone();
+                let temp_store = temp_store.clone();
                 let read = spawn_blocking(move || read_listing(&output, &temp_store, &place)).await;
                 read.unwrap_or_else(|error| Err(error.to_string()))
             }
@@ -193,7 +194,7 @@ impl Inner {
 }
 
 /// Reads and validates the file that `nix store prefetch-file` put into `temp_store`.
-fn read_listing(output: &str, temp_store: &Path, place: &Location) -> Result<String, String> {
+fn read_listing(output: &str, temp_store: &Path, location: &Location) -> Result<String, String> {
     let output: Value = serde_json::from_str(output).map_err(|error| error.to_string())?;
     let path = output.get("storePath").and_then(Value::as_str).and_then(|path| path.rsplit('/').next());
     let file = temp_store.join("nix/store").join(path.ok_or("it names no storePath")?);
@@ -201,5 +202,5 @@ fn read_listing(output: &str, temp_store: &Path, place: &Location) -> Result<Str
     let read = fs::File::open(file).and_then(|file| file.take(MAX_LISTING_BYTES).read_to_end(&mut bytes));
     read.map_err(|error| error.to_string())?;
     let text = String::from_utf8_lossy(&bytes).into_owned();
-    listing::node_at(place, &text).map(|_| text)
+    listing::node_at(location, &text).map(|_| text)
 }

@@ -43,7 +43,9 @@ impl Inner {
         if settings.caches.is_empty() {
             return Err(StoreError::NoCaches { path: path_text });
         }
-        let (mut unreachable, mut signatures, mut unsigned) = (Vec::new(), Vec::new(), false);
+        let mut unreachable = Vec::new();
+        let mut signatures = Vec::new();
+        let mut unsigned = false;
         for cache in &settings.caches {
             match self.query(cache, path).await {
                 Ok(Some(info)) if settings.trusts(cache, &info) => {
@@ -65,7 +67,7 @@ impl Inner {
         Err(if unsigned {
             StoreError::NotSigned { path: path_text, signatures, keys: settings.key_names() }
         } else if unreachable.is_empty() {
-            StoreError::NotInCache { path: path_text, asked: settings.caches.clone() }
+            StoreError::NotInCache { path: path_text, caches: settings.caches.clone() }
         } else {
             StoreError::Unreachable { path: path_text, unreachable }
         })
@@ -73,7 +75,7 @@ impl Inner {
 
     /// Queries one cache, bypassing Nix's narinfo cache.
     async fn query(&self, cache: &str, path: &StorePath) -> Result<Option<Info>, StoreError> {
-        let answer = self.nix.path_info(QUERY_TIMEOUT, |invocation| {
+        let output = self.nix.path_info(QUERY_TIMEOUT, |invocation| {
             let invocation = invocation.args(["--store", cache, path.as_str()]);
             let invocation = invocation
                 .option("narinfo-cache-positive-ttl", "0")
@@ -82,8 +84,8 @@ impl Inner {
                 invocation.option("connect-timeout", "5").option("stalled-download-timeout", "10");
             invocation.option("download-attempts", "1")
         });
-        let answer = answer.await;
-        let json = match answer {
+        let output = output.await;
+        let json = match output {
             // Newer Nix versions exit with an error if the only requested path is missing.
             Err(StoreError::Nix { source, .. }) if is_path_missing(&source, path) => return Ok(None),
             result => result?,
@@ -94,12 +96,12 @@ impl Inner {
     }
 }
 
-pub(crate) fn unreadable(doing: &str, why: String) -> StoreError {
-    StoreError::nix(doing)(CommandError::Unreadable(why))
+pub(crate) fn unreadable(action: &str, why: String) -> StoreError {
+    StoreError::nix(action)(CommandError::Unreadable(why))
 }
 
-fn is_path_missing(failed: &CommandError, path: &StorePath) -> bool {
-    failed.stderr().iter().any(|line| line.contains(path.as_str()) && line.contains("is not valid"))
+fn is_path_missing(error: &CommandError, path: &StorePath) -> bool {
+    error.stderr().iter().any(|line| line.contains(path.as_str()) && line.contains("is not valid"))
 }
 
 #[cfg(test)]

@@ -56,8 +56,8 @@ impl CommandError {
         }
     }
 
-    pub(crate) fn stderr_contains(&self, words: &str) -> bool {
-        self.stderr().iter().any(|line| line.contains(words))
+    pub(crate) fn stderr_contains(&self, text: &str) -> bool {
+        self.stderr().iter().any(|line| line.contains(text))
     }
 
     /// The most informative line: the last error, preferably not a generic "build of" one, or else the last line.
@@ -122,8 +122,8 @@ impl Nix {
         mut on_stderr: impl FnMut(&str) -> Option<String> + Send,
     ) -> Result<String, StoreError> {
         let dir = self.bin_dir.get_or_try_init(|| self.find()).await?;
-        let doing = format!("run {}", describe(&invocation));
-        self.run_in(dir, invocation, &mut on_stderr).await.map_err(StoreError::nix(doing))
+        let action = format!("run {}", describe(&invocation));
+        self.run_in(dir, invocation, &mut on_stderr).await.map_err(StoreError::nix(action))
     }
 
     /// Like [`Self::run`], keeping stderr unfiltered.
@@ -131,7 +131,7 @@ impl Nix {
         self.run(invocation, |line| Some(line.to_owned())).await
     }
 
-    /// Returns a blocking command that prints the NAR of the store path that is passed to it.
+    /// Returns a function that builds the blocking `nix-store --dump` command for a store path, which prints its NAR.
     pub(crate) async fn dumper(&self) -> Result<impl Fn(&str) -> std::process::Command + use<>, StoreError> {
         let program = self.bin_dir.get_or_try_init(|| self.find()).await?.join("nix-store");
         let nix = Self::new(self.options.clone());
@@ -140,17 +140,17 @@ impl Nix {
         })
     }
 
-    /// Runs `nix path-info --json`, with the arguments that `with` adds.
+    /// Runs `nix path-info --json`, with the arguments that `add_args` adds.
     pub(crate) async fn path_info(
         &self,
         limit: Duration,
-        with: impl Fn(Invocation) -> Invocation,
+        add_args: impl Fn(Invocation) -> Invocation,
     ) -> Result<String, StoreError> {
         let invocation = || Invocation::nix(limit).args(["path-info", "--json"]);
         // Newer versions require `--json-format`. Older ones reject it and always use format 1.
-        match self.output(with(invocation().args(["--json-format", "1"]))).await {
+        match self.output(add_args(invocation().args(["--json-format", "1"]))).await {
             Err(StoreError::Nix { source, .. }) if source.stderr_contains("unrecognised flag") => {
-                self.output(with(invocation())).await
+                self.output(add_args(invocation())).await
             }
             result => result,
         }
@@ -175,14 +175,15 @@ impl Nix {
         invocation: Invocation,
         on_stderr: &mut (impl FnMut(&str) -> Option<String> + Send),
     ) -> Result<String, CommandError> {
-        let not_run = |source| CommandError::Run { program: program.clone(), source };
-        let mut child = self.command(&program, &invocation).spawn().map_err(not_run)?;
-        let (mut out, err) = (child.stdout.take().expect("piped"), child.stderr.take().expect("piped"));
+        let run_error = |source| CommandError::Run { program: program.clone(), source };
+        let mut child = self.command(&program, &invocation).spawn().map_err(run_error)?;
+        let mut out = child.stdout.take().expect("piped");
+        let err = child.stderr.take().expect("piped");
         let mut stdout = Vec::new();
         let (read, stderr) =
             tokio::join!(out.read_to_end(&mut stdout), read_stderr(BufReader::new(err), on_stderr));
-        read.map_err(not_run)?;
-        let status = child.wait().await.map_err(not_run)?;
+        read.map_err(run_error)?;
+        let status = child.wait().await.map_err(run_error)?;
         if !status.success() {
             return Err(CommandError::Exited { status: status.to_string(), stderr });
         }
@@ -224,8 +225,8 @@ fn find_bin_dir(nix_bin: Option<&Path>) -> Result<PathBuf, StoreError> {
     };
     let found = candidates.iter().find(|dir| dir.join("nix-store").is_file()).cloned();
     found.ok_or_else(|| {
-        let looked = candidates.iter().map(|dir| dir.display().to_string()).collect();
-        StoreError::NixMissing { looked }
+        let searched = candidates.iter().map(|dir| dir.display().to_string()).collect();
+        StoreError::NixMissing { searched }
     })
 }
 
@@ -244,7 +245,7 @@ fn check_version(dir: &Path, output: &str) -> Result<(), StoreError> {
 /// Returns an error message if Nix is missing, broken or too old. Uses the same search as the agent, and blocks on
 /// `nix-store --version`.
 #[must_use]
-pub fn obstacle(nix_bin: Option<&Path>) -> Option<String> {
+pub fn installation_problem(nix_bin: Option<&Path>) -> Option<String> {
     let checked = find_bin_dir(nix_bin).and_then(|dir| {
         let program = dir.join("nix-store");
         let output = std::process::Command::new(&program).arg("--version").stdin(Stdio::null()).output();
@@ -261,10 +262,10 @@ fn custom_prefix(store_dir: &Path) -> Option<&Path> {
 }
 
 fn describe(invocation: &Invocation) -> String {
-    let words = invocation.args.iter().filter_map(|arg| arg.to_str());
-    let verb = words.clone().find(|word| word.starts_with("--") && !word.starts_with("--extra"));
+    let args = invocation.args.iter().filter_map(|arg| arg.to_str());
+    let verb = args.clone().find(|arg| arg.starts_with("--") && !arg.starts_with("--extra"));
     let verb = match invocation.program {
-        "nix" => words.skip(2).find(|word| !word.starts_with("--")),
+        "nix" => args.skip(2).find(|arg| !arg.starts_with("--")),
         _ => verb,
     };
     format!("{} {}", invocation.program, verb.unwrap_or_default())
@@ -341,7 +342,7 @@ mod tests {
 
     #[test]
     fn nix_cache_directory_is_private_to_agent() {
-        let nix = Nix::new(Options::of(Path::new("/state")));
+        let nix = Nix::new(Options::in_folder(Path::new("/state")));
         let command = nix.command(Path::new("nix"), &Invocation::nix(Duration::ZERO));
         let set = |name: &str| command.as_std().get_envs().find(|(key, _)| *key == name);
         assert_eq!(set("XDG_CACHE_HOME").and_then(|(_, value)| value), Some("/state/cache".as_ref()));

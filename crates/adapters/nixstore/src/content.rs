@@ -12,7 +12,8 @@ pub(crate) const SWITCH: &str = "switch-to-configuration";
 
 /// Reads a release from the local store.
 pub(crate) fn release(path: &StorePath, target: Target) -> Result<Release, StoreError> {
-    let (migrates, root) = (migrates(path, target)?, path.to_path());
+    let migrates = migrates(path, target)?;
+    let root = path.to_path();
     if target == Target::System {
         return Ok(system(path));
     }
@@ -43,7 +44,7 @@ pub(crate) fn migrates(path: &StorePath, target: Target) -> Result<bool, StoreEr
     let root = path.to_path();
     let definition = match manifest::definition_of(&root, root.parent()) {
         Err(error) if !has("serve")? && !is_system => return Err(StoreError::Manifest(error)),
-        // An older agent may have accepted the release despite its manifest.
+        // Ignore an invalid manifest here, because an older agent may already have accepted the release.
         definition => definition.unwrap_or_default(),
     };
     check_target(path, target, has("serve")? || definition.is_some(), is_system, problem)?;
@@ -71,7 +72,7 @@ pub(crate) fn check_target(
 
 fn is_executable(program: &Path) -> Result<bool, StoreError> {
     match fs::metadata(program) {
-        Ok(found) => Ok(found.is_file() && found.permissions().mode() & 0o111 != 0),
+        Ok(metadata) => Ok(metadata.is_file() && metadata.permissions().mode() & 0o111 != 0),
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(false),
         Err(error) => Err(StoreError::io("inspect", program)(error)),
     }

@@ -73,7 +73,7 @@ fn changed_path(line: &str) -> Option<String> {
 }
 
 /// Whether Nix verified all paths. It exits with 1 for modified paths too, but prints `error:` only if it aborted.
-fn verified_all(failed: &CommandError) -> bool {
-    let CommandError::Exited { status, stderr } = failed else { return false };
+fn verified_all(error: &CommandError) -> bool {
+    let CommandError::Exited { status, stderr } = error else { return false };
     status == "exit status: 1" && !stderr.iter().any(|line| line.starts_with("error:"))
 }

@@ -8,13 +8,13 @@ pub(crate) fn list(items: &[String]) -> String {
 pub(crate) fn bytes(bytes: u64) -> String {
     const UNITS: [&str; 4] = ["KiB", "MiB", "GiB", "TiB"];
     let mut value = bytes as f64;
-    let mut shown = format!("{bytes} bytes");
+    let mut text = format!("{bytes} bytes");
     for unit in UNITS {
         if value < 1024.0 {
             break;
         }
         value /= 1024.0;
-        shown = format!("{value:.1} {unit}");
+        text = format!("{value:.1} {unit}");
     }
-    shown
+    text
 }

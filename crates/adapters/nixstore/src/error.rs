@@ -47,9 +47,9 @@ pub(crate) enum StoreError {
     /// All caches responded, and none has the path.
     #[error(
         "{path} is not in any cache that this host uses ({}): publish it there with its closure; if it is already there, check that this host has access to the cache",
-        display::list(asked)
+        display::list(caches)
     )]
-    NotInCache { path: String, asked: Vec<String> },
+    NotInCache { path: String, caches: Vec<String> },
     #[error(
         "{path} is not in this host's store, and no cache is configured: set store.substituters, or Nix's own substituters"
     )]
@@ -78,9 +78,9 @@ pub(crate) enum StoreError {
     CachedMiss { path: String },
     /// The daemon ignores cache and key overrides from untrusted users.
     #[error(
-        "the Nix daemon ignores store.substituters and store.trusted_public_keys from the agent's user: add that user to trusted-users in the daemon's nix.conf, or configure caches and keys there ({said})"
+        "the Nix daemon ignores store.substituters and store.trusted_public_keys from the agent's user: add that user to trusted-users in the daemon's nix.conf, or configure caches and keys there ({message})"
     )]
-    NotATrustedUser { said: String },
+    NotATrustedUser { message: String },
     /// The daemon rejects the temporary cache that holds the received paths.
     #[error(
         "the Nix daemon does not accept store paths from the agent's user: in the daemon's nix.conf, add that user to trusted-users, or {cache} to trusted-substituters"
@@ -100,23 +100,23 @@ pub(crate) enum StoreError {
     NotStaged(String),
     #[error(
         "there is no nix-store in {}: install Nix 2.8 or later, or set store.nix_bin to the directory it is in",
-        display::list(looked)
+        display::list(searched)
     )]
-    NixMissing { looked: Vec<String> },
+    NixMissing { searched: Vec<String> },
     #[error("{} is Nix {found}; 2.8 or later is required", program.display())]
     NixTooOld { program: PathBuf, found: String },
     /// A Nix command failed, and no more specific cause was found.
-    #[error("{doing}")]
-    Nix { doing: String, source: CommandError },
-    #[error("{doing} {}", path.display())]
-    Io { doing: &'static str, path: PathBuf, source: io::Error },
+    #[error("{action}")]
+    Nix { action: String, source: CommandError },
+    #[error("{action} {}", path.display())]
+    Io { action: &'static str, path: PathBuf, source: io::Error },
 }
 
 fn describe_failures(unreachable: &[CacheFailure]) -> String {
-    let each = unreachable
+    let descriptions = unreachable
         .iter()
         .map(|unreachable| format!("{} did not answer ({})", unreachable.cache, unreachable.why));
-    each.collect::<Vec<_>>().join(", ")
+    descriptions.collect::<Vec<_>>().join(", ")
 }
 
 fn signed_by(signatures: &[String]) -> String {
@@ -132,15 +132,15 @@ fn trusted(keys: &[String]) -> String {
 
 impl StoreError {
     /// Returns a `map_err` closure that adds the operation and the path.
-    pub(crate) fn io(doing: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
+    pub(crate) fn io(action: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
-        move |source| Self::Io { doing, path, source }
+        move |source| Self::Io { action, path, source }
     }
 
     /// Returns a `map_err` closure that adds the operation.
-    pub(crate) fn nix(doing: impl Into<String>) -> impl FnOnce(CommandError) -> Self {
-        let doing = doing.into();
-        move |source| Self::Nix { doing, source }
+    pub(crate) fn nix(action: impl Into<String>) -> impl FnOnce(CommandError) -> Self {
+        let action = action.into();
+        move |source| Self::Nix { action, source }
     }
 
     pub(crate) fn no_space(path: &Path, problem: String) -> Self {
@@ -191,7 +191,7 @@ impl StoreError {
             Self::WrongTarget { actual: Target::System, .. } => {
                 Some("push it with `deployinator system push PATH`")
             }
-            Self::Manifest(error) => Some(error.next),
+            Self::Manifest(error) => Some(error.hint),
             Self::NotInCache { .. } => {
                 Some("publish it, such as with `nix copy --to CACHE PATH`, and push it again")
             }

@@ -17,7 +17,8 @@ pub(crate) fn options(folder: &Path, nix_store: &str, nix: &str) -> Options {
             "#!/bin/sh\necho \"$*\" >> {}/asked\ncase \"$*\" in\n--version) echo 'nix-store (Nix) 2.31.5' ;;\n{arms}\nesac\n",
             folder.display(),
         );
-        // If this process wrote it, another test's child could inherit the open file, and running it would fail.
+        // Write the script from a subprocess. If this process opened it for writing, another test's child could inherit
+        // the descriptor, and running the script would fail with ETXTBSY.
         let mut write = std::process::Command::new("sh");
         write.args(["-c", r#"printf %s "$1" >"$0""#]).arg(bin.join(program)).arg(script);
         assert!(write.status().unwrap().success());
@@ -27,7 +28,7 @@ pub(crate) fn options(folder: &Path, nix_store: &str, nix: &str) -> Options {
         store_dir: folder.join("nix/store"),
         nix_bin: Some(bin),
         reserve_bytes: 0,
-        ..Options::of(folder)
+        ..Options::in_folder(folder)
     }
 }
 

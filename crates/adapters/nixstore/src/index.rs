@@ -34,13 +34,13 @@ pub struct Member {
 impl Index {
     /// Whether this release is an index.
     #[must_use]
-    pub fn is_named(release: &ReleaseId) -> bool {
+    pub fn is_index(release: &ReleaseId) -> bool {
         release.as_str().split_once('-').is_some_and(|(_, name)| name == NAME)
     }
 
     /// Returns `None` if the path is not an index.
     pub(crate) fn read(path: &StorePath) -> Result<Option<Self>, StoreError> {
-        if !Self::is_named(&path.release()) {
+        if !Self::is_index(&path.release()) {
             return Ok(None);
         }
         let file = path.to_path();
@@ -60,7 +60,7 @@ impl Index {
         for (name, member) in &index.systems {
             let member = StorePath::parse(file.parent().unwrap_or(Path::new("/")), &member.path);
             let member = member.map_err(|problem| invalid(path, &format!("{name:?} {problem}")))?;
-            if Self::is_named(&member.release()) {
+            if Self::is_index(&member.release()) {
                 return Err(invalid(path, &format!("{name:?} is another index")));
             }
         }

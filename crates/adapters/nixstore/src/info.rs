@@ -175,7 +175,8 @@ impl Plan {
 /// Whether the URL `address` belongs to `cache`.
 fn belongs_to(cache: &str, address: &str) -> bool {
     let cache = cache.split_once('?').map_or(cache, |(cache, _)| cache).trim_end_matches('/');
-    let (base, address) = (host_and_path(cache), host_and_path(address));
+    let base = host_and_path(cache);
+    let address = host_and_path(address);
     match cache.strip_prefix("s3://") {
         // Nix may report the resolved https:// URL, with the bucket in the host name or the first path segment.
         Some(bucket) => {

@@ -54,11 +54,11 @@ use std::{
 use model::{Release, ReleaseId};
 use ports::{
     Fault, FaultKind, ReleaseStore,
-    store::{NotARelease, Progress, Target},
+    store::{Progress, ResolveSourceError, Target},
 };
 use tokio::{sync::Mutex, time::timeout};
 
-pub use command::obstacle;
+pub use command::installation_problem;
 pub use index::{Index, Member};
 pub use parcel::LocalClosure;
 pub use system::system_release;
@@ -106,7 +106,7 @@ pub struct Options {
 impl Options {
     /// Default options, with all state below `folder`.
     #[must_use]
-    pub fn of(folder: &std::path::Path) -> Self {
+    pub fn in_folder(folder: &std::path::Path) -> Self {
         Self {
             store_dir: DEFAULT_STORE_DIR.into(),
             roots_dir: folder.join("roots"),
@@ -136,13 +136,14 @@ struct Inner {
     nix_lock: Mutex<()>,
     /// Counts fetched listings, to give each a unique directory.
     listings: AtomicU64,
-    /// Separate from `nix_lock`, so that a trial does not wait for the download of a later release.
+    /// Serializes the pinning of system releases. Separate from `nix_lock`, so that trying out a system does not wait
+    /// for the download of a later release.
     pin_lock: Mutex<()>,
     imports: system::Imports,
 }
 
 impl Store {
-    /// Deletes these releases, however few the store has.
+    /// Deletes these releases, regardless of `keep_releases`.
     pub async fn discard(&self, releases: BTreeSet<ReleaseId>) -> Result<(), Fault> {
         let select = |staged: &[ReleaseId]| releases.into_iter().filter(|id| staged.contains(id)).collect();
         let removed = self.inner.remove_selected(select).await;
@@ -175,8 +176,8 @@ impl Inner {
         }
         let _guard = self.nix_lock.lock().await;
         let settings = self.settings().await?;
-        let found = self.find(path, &settings).await?;
-        self.cached_release(&found.cache, path).await
+        let hit = self.find(path, &settings).await?;
+        self.cached_release(&hit.cache, path).await
     }
 
     async fn is_valid(&self, path: &StorePath) -> Result<bool, StoreError> {
@@ -210,20 +211,20 @@ impl Inner {
 
 #[ports::async_trait]
 impl ReleaseStore for Store {
-    async fn resolve(&self, source: &str) -> Result<Release, NotARelease> {
+    async fn resolve(&self, source: &str) -> Result<Release, ResolveSourceError> {
         let attempted = || format!("resolve {source}");
         let refused = |error: StoreError| match error.push_advice() {
             Some(next) => {
                 let text = error.to_string();
                 let problem = text.strip_prefix(source).map_or(text.as_str(), str::trim_start).to_owned();
-                NotARelease::Invalid { source_name: source.to_owned(), problem, next: next.to_owned() }
+                ResolveSourceError::Invalid { source_name: source.to_owned(), problem, next: next.to_owned() }
             }
             None => error.into_fault(&attempted()).into(),
         };
         let path = StorePath::parse(&self.inner.options.store_dir, source);
         let path = path.map_err(|problem| refused(StoreError::NotAPath(problem)))?;
         let release = match timeout(RESOLVE_TIMEOUT, self.inner.release(&path)).await {
-            Ok(answer) => answer.map_err(refused)?,
+            Ok(result) => result.map_err(refused)?,
             Err(_) => {
                 let text = format!("no answer within {} s", RESOLVE_TIMEOUT.as_secs());
                 return Err(Fault::new(FaultKind::Transient, attempted(), text).into());

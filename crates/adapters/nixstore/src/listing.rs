@@ -58,9 +58,9 @@ fn parse_node(bin: &Value) -> Result<Node, String> {
 }
 
 /// Looks up one entry in a store path's listing, in the `write-nar-listing` format.
-pub(crate) fn node_at(place: &Location, listing: &str) -> Result<Node, String> {
+pub(crate) fn node_at(location: &Location, listing: &str) -> Result<Node, String> {
     let mut keys = vec!["root"];
-    keys.extend(place.inside.iter().flat_map(|name| ["entries", name.as_str()]));
+    keys.extend(location.components.iter().flat_map(|name| ["entries", name.as_str()]));
     let mut json = serde_json::Deserializer::from_str(listing);
     let found = KeyPath(&keys).deserialize(&mut json).map_err(|error| error.to_string())?;
     found.map_or(Ok(Node::Missing), |bin| parse_node(&bin))
@@ -107,19 +107,19 @@ impl<'de> Visitor<'de> for KeyPath<'_> {
 pub(crate) struct Location {
     path: StorePath,
     /// The path components below `path`.
-    inside: Vec<String>,
+    components: Vec<String>,
 }
 
 impl Location {
     /// An entry in the root of a store path.
     pub(crate) fn new(path: &StorePath, name: &str) -> Self {
-        Self { path: path.clone(), inside: vec![name.to_owned()] }
+        Self { path: path.clone(), components: vec![name.to_owned()] }
     }
 
     pub(crate) fn join(&self, name: &str) -> Self {
         Self {
             path: self.path.clone(),
-            inside: self.inside.iter().cloned().chain([name.to_owned()]).collect(),
+            components: self.components.iter().cloned().chain([name.to_owned()]).collect(),
         }
     }
 
@@ -129,22 +129,22 @@ impl Location {
 
     /// Resolves a symlink at this location. `None` if it points outside the store.
     pub(crate) fn follow(&self, store_dir: &Path, target: &str) -> Option<Self> {
-        let mut there = PathBuf::from(self.to_string());
-        there.pop();
+        let mut resolved = PathBuf::from(self.to_string());
+        resolved.pop();
         for component in Path::new(target).components() {
             match component {
-                Component::ParentDir => drop(there.pop()),
+                Component::ParentDir => drop(resolved.pop()),
                 Component::CurDir => (),
-                other => there.push(other),
+                other => resolved.push(other),
             }
         }
-        let mut names = there.strip_prefix(store_dir).ok()?.iter().map(|name| name.to_str());
+        let mut names = resolved.strip_prefix(store_dir).ok()?.iter().map(|name| name.to_str());
         let path = StorePath::parse(store_dir, store_dir.join(names.next()??).to_str()?).ok()?;
-        Some(Self { path, inside: names.map(|name| name.map(str::to_owned)).collect::<Option<_>>()? })
+        Some(Self { path, components: names.map(|name| name.map(str::to_owned)).collect::<Option<_>>()? })
     }
 
     /// The URL of the store path's listing in `cache`. `None` for cache types without listings.
-    pub(crate) fn listing(&self, cache: &str) -> Option<String> {
+    pub(crate) fn listing_url(&self, cache: &str) -> Option<String> {
         let (address, query) = cache.split_once('?').unwrap_or((cache, ""));
         let file = format!("{}/{}.ls", address.trim_end_matches('/'), self.path.hash());
         match address.split_once("://")?.0 {
@@ -160,7 +160,7 @@ impl Location {
 impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.path)?;
-        self.inside.iter().try_for_each(|name| write!(f, "/{name}"))
+        self.components.iter().try_for_each(|name| write!(f, "/{name}"))
     }
 }
 

@@ -9,14 +9,14 @@ use model::ReleaseId;
 
 /// Nix's base-32 alphabet, which omits e, o, t and u.
 const ALPHABET: &[u8] = b"0123456789abcdfghijklmnpqrsvwxyz";
-const HASH_LETTERS: usize = 32;
-const NAME_LETTERS: usize = 211;
+const HASH_LEN: usize = 32;
+const MAX_NAME_LEN: usize = 211;
 
 /// A validated path directly below the store directory.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct StorePath {
     path: String,
-    base: usize,
+    base_name_start: usize,
 }
 
 impl StorePath {
@@ -36,7 +36,7 @@ impl StorePath {
             });
         }
         check_base(base)?;
-        Ok(Self { path: text.to_owned(), base: dir.len() + 1 })
+        Ok(Self { path: text.to_owned(), base_name_start: dir.len() + 1 })
     }
 
     /// The store path of a release id.
@@ -54,12 +54,12 @@ impl StorePath {
 
     /// The hash part, which caches use in their file names.
     pub(crate) fn hash(&self) -> &str {
-        &self.path[self.base..self.base + HASH_LETTERS]
+        &self.path[self.base_name_start..self.base_name_start + HASH_LEN]
     }
 
     /// The release id, which is the path's base name.
     pub(crate) fn release(&self) -> ReleaseId {
-        self.path[self.base..].parse().expect("a release's id may be all that a store path may be")
+        self.path[self.base_name_start..].parse().expect("a release's id may be all that a store path may be")
     }
 }
 
@@ -73,23 +73,20 @@ fn check_base(base: &str) -> Result<(), String> {
     let Some((hash, name)) = base.split_once('-') else {
         return Err(format!("is not a store path: {base:?} is not HASH-NAME"));
     };
-    if hash.len() != HASH_LETTERS {
-        return Err(format!(
-            "is not a store path: its hash has {} characters, not {HASH_LETTERS}",
-            hash.len()
-        ));
+    if hash.len() != HASH_LEN {
+        return Err(format!("is not a store path: its hash has {} characters, not {HASH_LEN}", hash.len()));
     }
     if let Some(other) =
         hash.chars().find(|letter| !letter.is_ascii() || !ALPHABET.contains(&(*letter as u8)))
     {
         return Err(format!("is not a store path: {other:?} is not valid in a hash"));
     }
-    let is_valid_name = (1..=NAME_LETTERS).contains(&name.len())
+    let is_valid_name = (1..=MAX_NAME_LEN).contains(&name.len())
         && !name.starts_with('.')
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+-._?=".contains(&byte));
     if !is_valid_name {
         return Err(format!(
-            "is not a store path: its name must be 1 to {NAME_LETTERS} letters, digits or +-._?=, no leading dot"
+            "is not a store path: its name must be 1 to {MAX_NAME_LEN} letters, digits or +-._?=, no leading dot"
         ));
     }
     if Path::new(name).extension().is_some_and(|extension| extension == "drv") {

@@ -24,7 +24,7 @@ pub(crate) enum LogLine {
 /// Aggregates the progress of Nix's activities.
 #[derive(Debug, Default)]
 pub(crate) struct ProgressTracker {
-    now: StageProgress,
+    current: StageProgress,
     /// Bytes copied so far, by activity id.
     copied: BTreeMap<u64, u64>,
     /// Ids of the activities that count paths.
@@ -34,11 +34,11 @@ pub(crate) struct ProgressTracker {
 impl ProgressTracker {
     /// Starts with the totals from the dry run.
     pub(crate) fn new(paths: u64, bytes: u64) -> Self {
-        Self { now: StageProgress { paths, bytes, ..StageProgress::default() }, ..Self::default() }
+        Self { current: StageProgress { paths, bytes, ..StageProgress::default() }, ..Self::default() }
     }
 
-    pub(crate) fn now(&self) -> StageProgress {
-        self.now
+    pub(crate) fn current(&self) -> StageProgress {
+        self.current
     }
 
     /// Parses one stderr line and updates the progress.
@@ -47,7 +47,7 @@ impl ProgressTracker {
         let Ok(value) = serde_json::from_str::<Value>(json) else { return LogLine::Text(line.to_owned()) };
         let number = |name: &str| value.get(name).and_then(Value::as_u64).unwrap_or(u64::MAX);
         let fields = value.get("fields").and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
-        let before = self.now;
+        let before = self.current;
         match value.get("action").and_then(Value::as_str) {
             Some("msg") => return text(&value).map_or(LogLine::Ignored, LogLine::Text),
             Some("start") if number("type") == COPY_PATH => drop(self.copied.insert(number("id"), 0)),
@@ -55,22 +55,22 @@ impl ProgressTracker {
             Some("result") => self.result(number("id"), number("type"), fields),
             _ => (),
         }
-        if self.now == before { LogLine::Ignored } else { LogLine::Progress(self.now) }
+        if self.current == before { LogLine::Ignored } else { LogLine::Progress(self.current) }
     }
 
     fn result(&mut self, id: u64, kind: u64, fields: &[Value]) {
         let field = |at: usize| fields.get(at).and_then(Value::as_u64).unwrap_or(0);
         if kind == EXPECTED && field(0) == COPY_PATH {
             // Nix discovers paths incrementally, so its total may be below the dry run's.
-            self.now.bytes = self.now.bytes.max(field(1));
+            self.current.bytes = self.current.bytes.max(field(1));
         } else if kind == PROGRESS && self.counters.contains(&id) {
-            self.now.paths = self.now.paths.max(field(1));
-            self.now.paths_done = field(0).min(self.now.paths);
+            self.current.paths = self.current.paths.max(field(1));
+            self.current.paths_done = field(0).min(self.current.paths);
         } else if kind == PROGRESS
             && let Some(copied) = self.copied.get_mut(&id)
         {
             *copied = field(0);
-            self.now.bytes_done = self.copied.values().sum::<u64>().min(self.now.bytes);
+            self.current.bytes_done = self.copied.values().sum::<u64>().min(self.current.bytes);
         }
     }
 }

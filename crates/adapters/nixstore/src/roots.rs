@@ -124,7 +124,7 @@ mod tests {
         for name in ["a", "b", "c"] {
             symlink(folder.path(), roots.link(&id(name))).unwrap();
         }
-        assert_eq!(roots.staged().unwrap(), [], "a root alone is a half-done attempt");
+        assert_eq!(roots.staged().unwrap(), [], "an unmarked root should not count as staged");
         for name in ["a", "b", "c", "a"] {
             roots.mark_staged(&id(name)).unwrap();
         }
@@ -139,7 +139,7 @@ mod tests {
         roots.remove(&id("a")).unwrap();
         roots.remove(&id("a")).unwrap();
         assert_eq!(roots.staged().unwrap(), [id("b")]);
-        let again = Roots::open(folder.path().join("roots")).unwrap();
-        assert_eq!(again.order().unwrap(), [id("c"), id("b")], "order should survive reopening");
+        let reopened = Roots::open(folder.path().join("roots")).unwrap();
+        assert_eq!(reopened.order().unwrap(), [id("c"), id("b")], "order should survive reopening");
     }
 }

@@ -95,7 +95,8 @@ impl Inner {
         if needed <= free {
             return Ok(());
         }
-        let (needed, free) = (display::bytes(needed), display::bytes(free));
+        let needed = display::bytes(needed);
+        let free = display::bytes(free);
         Err(StoreError::no_space(dir, format!("needs {needed} of free space, {free} is left")))
     }
 
@@ -110,9 +111,9 @@ impl Inner {
     ) -> Result<(), StoreError> {
         let link = self.roots.link(id);
         let caches = self.reachable_caches(plan).await?;
-        for last in [false, true] {
+        for is_last_attempt in [false, true] {
             let mut tracker = ProgressTracker::new(plan.fetched.len() as u64, plan.unpacked_bytes);
-            progress.report(tracker.now());
+            progress.report(tracker.current());
             let invocation = Invocation::store(FETCH_TIMEOUT)
                 .args(["--realise", path.as_str(), "--add-root"])
                 .args([&link]);
@@ -121,20 +122,22 @@ impl Inner {
                 .args(["--log-format", "internal-json"]);
             let result = self.nix.run(invocation, |line| match tracker.parse_line(line) {
                 LogLine::Text(text) => Some(text),
-                LogLine::Progress(so_far) => {
-                    progress.report(so_far);
+                LogLine::Progress(current) => {
+                    progress.report(current);
                     None
                 }
                 LogLine::Ignored => None,
             });
             match result.await {
-                Err(StoreError::Nix { source, .. }) if !last && is_crash_or_database_error(&source) => {
+                Err(StoreError::Nix { source, .. })
+                    if !is_last_attempt && is_crash_or_database_error(&source) =>
+                {
                     tracing::warn!(%path, why = %source, "Nix crashed or had a database error; retrying");
                 }
                 Err(error) => return Err(error),
                 Ok(_) => {
                     // Report completion explicitly, because another process may have fetched some of the paths.
-                    let StageProgress { paths, bytes, .. } = tracker.now();
+                    let StageProgress { paths, bytes, .. } = tracker.current();
                     progress.report(StageProgress { paths_done: paths, paths, bytes_done: bytes, bytes });
                     return Ok(());
                 }
@@ -181,14 +184,14 @@ impl Inner {
             return StoreError::no_space(&self.options.store_dir, "ran out of space during the fetch".into());
         }
         if let Some(stderr) = source.stderr().iter().find(|line| self.is_override_ignored(line)) {
-            return StoreError::NotATrustedUser { said: stderr.clone() };
+            return StoreError::NotATrustedUser { message: stderr.clone() };
         }
         let Ok(settings) = self.settings().await else { return error };
         // Query the path that Nix complained about, or else the release's own path.
         let stderr = source.stderr();
-        let named =
+        let mentioned =
             plan.fetched.iter().find(|fetched| stderr.iter().any(|line| line.contains(fetched.as_str())));
-        let suspect = plan.unknown.first().or(named);
+        let suspect = plan.unknown.first().or(mentioned);
         let suspect = suspect.and_then(|text| StorePath::parse(&self.options.store_dir, text).ok());
         match self.find(suspect.as_ref().unwrap_or(path), &settings).await {
             // The key's name is trusted, but the signature was made with a different key.
@@ -205,7 +208,7 @@ impl Inner {
                 StoreError::CachedMiss { path: suspect.as_ref().unwrap_or(path).as_str().to_owned() }
             }
             Ok(_) => error,
-            Err(class) => class,
+            Err(cause) => cause,
         }
     }
 
@@ -237,19 +240,19 @@ impl Inner {
         if !self.roots.has(id)? {
             return Err(StoreError::NotStaged(path.as_str().to_owned()));
         }
-        let gone = |why: String| StoreError::Damaged { path: path.as_str().to_owned(), why };
+        let damage_error = |why: String| StoreError::Damaged { path: path.as_str().to_owned(), why };
         let verified = match self.closure(std::slice::from_ref(&path)).await {
             Ok(closure) => match self.damaged(&closure).await?.first() {
                 None => Ok(path.to_path()),
                 Some(damaged) if damaged == path.as_str() => {
-                    Err(gone("it was changed after it was staged".into()))
+                    Err(damage_error("it was changed after it was staged".into()))
                 }
-                Some(damaged) => Err(gone(format!("its dependency {damaged} was changed"))),
+                Some(damaged) => Err(damage_error(format!("its dependency {damaged} was changed"))),
             },
             Err(StoreError::Nix { source: CommandError::Exited { stderr, .. }, .. })
                 if stderr.iter().any(|line| line.contains("is not valid")) =>
             {
-                Err(gone("it is missing from the Nix store".into()))
+                Err(damage_error("it is missing from the Nix store".into()))
             }
             Err(error) => Err(error),
         };
@@ -276,8 +279,8 @@ impl Inner {
         if removed.is_empty() {
             return Ok(removed);
         }
-        let left: Vec<ReleaseId> = order.into_iter().filter(|id| !removed.contains(id)).collect();
-        let freed = self.exclusive_paths(&removed, &left).await;
+        let remaining: Vec<ReleaseId> = order.into_iter().filter(|id| !removed.contains(id)).collect();
+        let freed = self.exclusive_paths(&removed, &remaining).await;
         for id in &removed {
             self.roots.remove(id)?;
         }
@@ -300,12 +303,12 @@ impl Inner {
     /// The releases to remove. Members of an index do not count towards the limit, and are removed with their index.
     fn surplus(&self, order: &[ReleaseId], keep: &BTreeSet<ReleaseId>) -> Vec<ReleaseId> {
         let members_without = |removed: &[ReleaseId]| -> BTreeSet<ReleaseId> {
-            let left = order.iter().chain(keep).filter(|id| !removed.contains(id));
-            left.flat_map(|id| self.members(id)).collect()
+            let remaining = order.iter().chain(keep).filter(|id| !removed.contains(id));
+            remaining.flat_map(|id| self.members(id)).collect()
         };
         let members = members_without(&[]);
         let kept_members = keep.iter().flat_map(|id| self.members(id));
-        let waiting = self.imports.waiting(&kept_members.chain(keep.iter().cloned()).collect());
+        let waiting = self.imports.in_grace_period(&kept_members.chain(keep.iter().cloned()).collect());
         let counted = order.iter().filter(|id| !members.contains(id) && !waiting.contains(id));
         let count = counted.clone().count().saturating_sub(self.options.keep_releases);
         let mut removed: Vec<ReleaseId> =
@@ -315,17 +318,17 @@ impl Inner {
         removed
     }
 
-    /// The paths in the closure of `removed` but not in that of `left`.
+    /// The paths in the closure of `removed` but not in that of `remaining`.
     async fn exclusive_paths(
         &self,
         removed: &[ReleaseId],
-        left: &[ReleaseId],
+        remaining: &[ReleaseId],
     ) -> Result<BTreeSet<String>, StoreError> {
-        let mut only = self.closure_of(removed).await?;
-        for needed in self.closure_of(left).await? {
-            only.remove(&needed);
+        let mut exclusive = self.closure_of(removed).await?;
+        for needed in self.closure_of(remaining).await? {
+            exclusive.remove(&needed);
         }
-        Ok(only)
+        Ok(exclusive)
     }
 
     pub(crate) async fn closure_of(&self, ids: &[ReleaseId]) -> Result<BTreeSet<String>, StoreError> {
@@ -348,8 +351,8 @@ impl Inner {
 }
 
 /// Whether Nix aborted or hit a database error, as happens when two processes initialize the database at once.
-fn is_crash_or_database_error(failed: &CommandError) -> bool {
-    let CommandError::Exited { status, stderr } = failed else { return false };
+fn is_crash_or_database_error(error: &CommandError) -> bool {
+    let CommandError::Exited { status, stderr } = error else { return false };
     status.contains("signal: 6")
         || stderr.iter().any(|line| line.contains("SQLite") || line.contains("database is busy"))
 }

@@ -28,8 +28,9 @@ impl Imports {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(release, Instant::now());
     }
 
-    /// Returns the imports that are still within their grace period. Stops tracking those in `claimed`.
-    pub(crate) fn waiting(&self, claimed: &BTreeSet<ReleaseId>) -> BTreeSet<ReleaseId> {
+    /// Returns the imports that are still within their grace period. Stops tracking those in `claimed`, which the
+    /// caller keeps anyway, directly or as members of an index.
+    pub(crate) fn in_grace_period(&self, claimed: &BTreeSet<ReleaseId>) -> BTreeSet<ReleaseId> {
         let mut imports = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         imports.retain(|release, at| at.elapsed() < IMPORT_GRACE && !claimed.contains(release));
         imports.keys().cloned().collect()
@@ -61,7 +62,7 @@ impl Inner {
     /// The store paths that a host with `base` probably has. For an index, returns the paths common to all members in
     /// the local store.
     pub(crate) async fn paths_of_base(&self, base: &ReleaseId) -> Result<BTreeSet<String>, StoreError> {
-        let releases = if Index::is_named(base) { self.members(base) } else { vec![base.clone()] };
+        let releases = if Index::is_index(base) { self.members(base) } else { vec![base.clone()] };
         let mut closures = Vec::new();
         for release in releases {
             closures.push(self.closure_of(&[release]).await?);
@@ -78,7 +79,8 @@ impl Inner {
     async fn pin(&self, systems: &BTreeSet<String>) -> Result<(), StoreError> {
         let _guard = self.pin_lock.lock().await;
         let pins = Roots::open(self.options.roots_dir.with_file_name("pins"))?;
-        let (mut wanted, mut added) = (BTreeSet::new(), Vec::new());
+        let mut wanted = BTreeSet::new();
+        let mut added = Vec::new();
         for system in systems {
             let path = StorePath::parse(&self.options.store_dir, system);
             let path = path.map_err(|problem| StoreError::NotAPath(format!("{system} {problem}")))?;

@@ -83,7 +83,7 @@ async fn serve(listener: TcpListener, state: Arc<State>) {
     while let Ok((stream, _)) = listener.accept().await {
         let state = state.clone();
         let service = service_fn(move |request| {
-            std::future::ready(match state.answer(&request) {
+            std::future::ready(match state.respond(&request) {
                 Ok(body) => Response::builder().body(body.to_string()),
                 Err(status) => Response::builder().status(status).body(String::new()),
             })
@@ -93,7 +93,7 @@ async fn serve(listener: TcpListener, state: Arc<State>) {
 }
 
 impl State {
-    fn answer(&self, request: &Request<Incoming>) -> Result<Value, u16> {
+    fn respond(&self, request: &Request<Incoming>) -> Result<Value, u16> {
         if request.uri().path() == "/token"
             && let Some(status) = self.failures.lock().expect("no holder panics").pop_front()
         {
@@ -109,7 +109,8 @@ impl State {
             }
             "/.well-known/jwks" => {
                 let (x, y) = self.key.public_key().as_ref()[1..].split_at(32);
-                let (x, y) = (BASE64.encode(x), BASE64.encode(y));
+                let x = BASE64.encode(x);
+                let y = BASE64.encode(y);
                 Some(json!({ "keys": [{ "kid": "fake", "kty": "EC", "crv": "P-256", "x": x, "y": y }] }))
             }
             "/token" => {
@@ -124,12 +125,12 @@ impl State {
         }
     }
 
-    fn token(&self, audience: &str, more: Claims) -> String {
+    fn token(&self, audience: &str, extra_claims: Claims) -> String {
         let now = UNIX_EPOCH.elapsed().expect("it is after 1970").as_secs();
         let mut claims = owned(&[("iss", &self.url), ("aud", audience), ("jti", &random_text())]);
         let times = [("iat", now), ("nbf", now - 600), ("exp", now + 300)];
         claims.extend(times.map(|(name, time)| (name.to_owned(), time.into())));
-        claims.extend(more);
+        claims.extend(extra_claims);
         let header = json!({ "alg": "ES256", "kid": "fake", "typ": "JWT" });
         let signed = [header, claims.into()].map(|part| BASE64.encode(part.to_string())).join(".");
         let signature = self.key.sign(&SystemRandom::new(), signed.as_bytes()).expect("the key is valid");

@@ -29,13 +29,14 @@ const fn seconds(count: u64) -> Duration {
 pub async fn github_token(audience: &str, on_retry: impl Fn(&str, Duration)) -> Result<String, Error> {
     let variable =
         |name| std::env::var(name).ok().filter(|value| !value.is_empty()).ok_or(Error::Environment(name));
-    let (url, bearer) = (variable(URL_VARIABLE)?, variable(TOKEN_VARIABLE)?);
+    let url = variable(URL_VARIABLE)?;
+    let bearer = variable(TOKEN_VARIABLE)?;
     let separator = if url.contains('?') { '&' } else { '?' };
     let url = Url::parse(&format!("{url}{separator}audience={}", escape(audience))).map_err(Error::Github)?;
     let mut pauses = RETRY_DELAYS.into_iter();
-    let answer = loop {
+    let body = loop {
         let cause = match timeout(TIMEOUT, url.get(Some(&bearer))).await {
-            Ok(Ok(answer)) => break answer,
+            Ok(Ok(body)) => break body,
             Ok(Err(failure)) if is_temporary(&failure) => failure.to_string(),
             Ok(Err(failure)) => return Err(Error::Github(failure.to_string())),
             Err(_) => format!("no answer within {} s", TIMEOUT.as_secs()),
@@ -46,7 +47,7 @@ pub async fn github_token(audience: &str, on_retry: impl Fn(&str, Duration)) -> 
         on_retry(&cause, pause);
         sleep(pause).await;
     };
-    let token = Object::parse(&answer).and_then(|answer| answer.text("value").map(str::to_owned));
+    let token = Object::parse(&body).and_then(|body| body.text("value").map(str::to_owned));
     token.ok_or_else(|| Error::Github("the response contains no token".to_owned()))
 }
 

@@ -79,14 +79,15 @@ impl Issuer {
         if !is_due {
             return;
         }
-        let (issuer, cache) = (self.url.clone(), self.cache.clone());
+        let issuer = self.url.clone();
+        let cache = self.cache.clone();
         tokio::spawn(async move {
-            let found = fetch::with_timeout(discover(&issuer)).await;
-            if let Err(cause) = &found {
+            let result = fetch::with_timeout(discover(&issuer)).await;
+            if let Err(cause) = &result {
                 tracing::warn!(issuer, cause, "fetch the keys of an OIDC issuer");
             }
             cache.send_modify(|cache| {
-                cache.outcome = Some(found.map(|keys| (cache.keys, cache.fetched) = (keys, Some(now))));
+                cache.outcome = Some(result.map(|keys| (cache.keys, cache.fetched) = (keys, Some(now))));
             });
         });
     }
@@ -101,9 +102,9 @@ async fn discover(issuer: &str) -> Result<Keys, String> {
     let discovery =
         Url::parse(&format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/')))?;
     let document = Object::parse(&discovery.get(None).await?).ok_or("its discovery document is malformed")?;
-    let named = document.text("issuer").unwrap_or_default();
-    if named != issuer {
-        return Err(format!("its discovery document is for {:?}", excerpt(named)));
+    let declared_issuer = document.text("issuer").unwrap_or_default();
+    if declared_issuer != issuer {
+        return Err(format!("its discovery document is for {:?}", excerpt(declared_issuer)));
     }
     let jwks = Url::parse(document.text("jwks_uri").ok_or("its discovery document has no jwks_uri")?)?;
     if !jwks.is_same_origin(&discovery) {

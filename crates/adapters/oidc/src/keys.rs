@@ -47,12 +47,14 @@ impl Key {
         }
         match key.text("kty")? {
             "RSA" if allows("alg", "RS256") => {
-                let (modulus, exponent) = (number("n")?, number("e")?);
+                let modulus = number("n")?;
+                let exponent = number("e")?;
                 (2048..=8192).contains(&(modulus.len() * 8)).then_some(Self::Rsa { modulus, exponent })
             }
             "EC" if allows("alg", "ES256") && key.text("crv")? == "P-256" => {
                 const UNCOMPRESSED: &[u8] = &[4];
-                let (x, y) = (bytes("x")?, bytes("y")?);
+                let x = bytes("x")?;
+                let y = bytes("y")?;
                 (x.len() == 32 && y.len() == 32)
                     .then(|| Self::P256 { point: [UNCOMPRESSED, &x, &y].concat() })
             }

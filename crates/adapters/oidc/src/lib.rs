@@ -17,7 +17,7 @@ mod token;
 
 use std::{collections::BTreeMap, time::SystemTime};
 
-pub use crate::{error::Error, github::github_token, token::Verified};
+pub use crate::{error::Error, github::github_token, token::VerifiedToken};
 use crate::{error::excerpt, issuer::Issuer, token::Token};
 
 /// Verifies tokens from a fixed set of issuers. Reuse one instance, because it caches their keys.
@@ -40,10 +40,10 @@ impl Verifier {
         token: &str,
         audiences: &[String],
         now: SystemTime,
-    ) -> Result<Verified, Error> {
+    ) -> Result<VerifiedToken, Error> {
         let token = Token::parse(token)?;
-        let named = token.issuer()?;
-        let issuer = self.issuers.get(named).ok_or_else(|| Error::Issuer(excerpt(named)))?;
+        let issuer_url = token.issuer()?;
+        let issuer = self.issuers.get(issuer_url).ok_or_else(|| Error::Issuer(excerpt(issuer_url)))?;
         let key = issuer.key(&token.key_id, now).await?;
         if !key.has_signed(&token) {
             return Err(Error::Signature);

@@ -24,13 +24,13 @@ const SKEW_SECS: u64 = 300;
 
 /// The claims of a verified token.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Verified {
+pub struct VerifiedToken {
     /// The issuer's URL, as configured.
     pub issuer: String,
     /// The claim `jti`. Detect replays by id and issuer, not by the token's text: an ES256 signature has two valid forms.
     pub id: String,
     /// The claim `exp`. The token is refused from this moment on, without leeway.
-    pub ends: SystemTime,
+    pub expires_at: SystemTime,
     /// The top-level string, number and boolean claims, converted to text.
     pub claims: BTreeMap<String, String>,
 }
@@ -52,7 +52,7 @@ pub(crate) struct Token<'a> {
 
 impl<'a> Token<'a> {
     pub(crate) fn parse(text: &'a str) -> Result<Self, Error> {
-        if MAX_BYTES < text.len() {
+        if text.len() > MAX_BYTES {
             return Err(Error::Malformed("it is longer than 16 KiB"));
         }
         let [header, claims, signature] = text.splitn(4, '.').collect::<Vec<_>>()[..] else {
@@ -82,17 +82,18 @@ impl<'a> Token<'a> {
     }
 
     /// Checks the claims. The caller has checked the signature.
-    pub(crate) fn accept(self, audiences: &[String], now: SystemTime) -> Result<Verified, Error> {
+    pub(crate) fn accept(self, audiences: &[String], now: SystemTime) -> Result<VerifiedToken, Error> {
         self.check_audience(audiences)?;
-        let ends = self.check_times(now)?;
+        let expires_at = self.check_times(now)?;
         let id = self.claims.text("jti").filter(|id| id.len() <= MAX_ID_BYTES).ok_or(Error::Claim("jti"))?;
-        let (issuer, id) = (self.issuer()?.to_owned(), id.to_owned());
+        let issuer = self.issuer()?.to_owned();
+        let id = id.to_owned();
         let claims = self.claims.0.into_iter().filter_map(|(name, value)| match value {
             Value::String(text) => Some((name, text)),
             Value::Number(_) | Value::Bool(_) => Some((name, value.to_string())),
             Value::Null | Value::Array(_) | Value::Object(_) => None,
         });
-        Ok(Verified { issuer, id, ends, claims: claims.collect() })
+        Ok(VerifiedToken { issuer, id, expires_at, claims: claims.collect() })
     }
 
     fn check_audience(&self, audiences: &[String]) -> Result<(), Error> {
@@ -111,21 +112,23 @@ impl<'a> Token<'a> {
     /// Returns the token's expiry time.
     fn check_times(&self, now: SystemTime) -> Result<SystemTime, Error> {
         let now = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-        let (issued, ends) = (self.seconds("iat")?, self.seconds("exp")?);
-        let begins = if self.claims.get("nbf").is_some() { self.seconds("nbf")?.max(issued) } else { issued };
-        if ends <= now {
-            return Err(Error::Expired(now - ends));
+        let issued = self.seconds("iat")?;
+        let expires_at = self.seconds("exp")?;
+        let valid_from =
+            if self.claims.get("nbf").is_some() { self.seconds("nbf")?.max(issued) } else { issued };
+        if expires_at <= now {
+            return Err(Error::Expired(now - expires_at));
         }
-        if SKEW_SECS < begins.saturating_sub(now) {
-            return Err(Error::Early(begins - now));
+        if valid_from.saturating_sub(now) > SKEW_SECS {
+            return Err(Error::Early(valid_from - now));
         }
-        if ends <= begins {
+        if expires_at <= valid_from {
             return Err(Error::Claim("exp"));
         }
-        if MAX_LIFETIME_SECS < ends - issued {
-            return Err(Error::Lifetime(ends - issued));
+        if expires_at - issued > MAX_LIFETIME_SECS {
+            return Err(Error::Lifetime(expires_at - issued));
         }
-        Ok(UNIX_EPOCH + Duration::from_secs(ends))
+        Ok(UNIX_EPOCH + Duration::from_secs(expires_at))
     }
 
     /// Reads a timestamp claim. RFC 7519 allows fractional seconds, which are truncated.

@@ -30,21 +30,21 @@ impl Runner {
         let _guard = self.lock.lock().await;
         let failed = |why: String| ProbeFailure::NotRun(format!("run {program}: {why}"));
         let resolve = self.context.clone();
-        let found =
+        let resolved =
             task::spawn_blocking(move || resolve()).await.map_err(|error| failed(error.to_string()))?;
-        let context = found.map_err(failed)?;
+        let context = resolved.map_err(failed)?;
         let finished = process::run(command(program, arguments, &context), Stdout::Messages, timeout).await;
         let finished = finished.map_err(|error| failed(process::reason(&error)))?;
-        if let Some(Launcher { not_run: (code, prefix), .. }) = context.launcher
+        if let Some(Launcher { start_failure: (code, prefix), .. }) = context.launcher
             && finished.status.and_then(|status| status.code()) == Some(code.into())
             && let Some(why) = finished.message.as_deref().and_then(|line| line.strip_prefix(prefix))
         {
             return Err(failed(why.to_owned()));
         }
-        let Some(how) = finished.failure() else { return Ok(()) };
+        let Some(failure) = finished.failure() else { return Ok(()) };
         let quoted = |line: String| format!(": {line}");
         Err(ProbeFailure::Failed(format!(
-            "{program} {how}{}",
+            "{program} {failure}{}",
             finished.message.map(quoted).unwrap_or_default()
         )))
     }

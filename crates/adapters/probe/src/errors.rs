@@ -18,8 +18,8 @@ pub(crate) fn reason(error: &io::Error) -> String {
 /// Whether the probing host has run out of file descriptors, memory or local ports.
 pub(crate) fn is_resource_exhaustion(error: &io::Error) -> bool {
     use rustix::io::Errno;
-    let short = [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::NOBUFS, Errno::ADDRNOTAVAIL];
-    error.raw_os_error().is_some_and(|error| short.contains(&Errno::from_raw_os_error(error)))
+    let exhaustion_codes = [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::NOBUFS, Errno::ADDRNOTAVAIL];
+    error.raw_os_error().is_some_and(|error| exhaustion_codes.contains(&Errno::from_raw_os_error(error)))
 }
 
 #[cfg(test)]

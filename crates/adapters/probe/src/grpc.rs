@@ -31,18 +31,18 @@ pub(crate) async fn check(
 
     let request = HealthCheckRequest { service: service.unwrap_or_default().to_owned() };
     let mut client = HealthClient::new(channel);
-    let answered = time::timeout_at(deadline, client.check(request)).await;
+    let result = time::timeout_at(deadline, client.check(request)).await;
     let no_answer = || ProbeFailure::Failed(format!("no answer within {}", format_timeout(timeout)));
-    let about =
+    let label =
         service.map_or_else(|| "gRPC health".to_owned(), |service| format!("gRPC health of {service}"));
-    match answered.map_err(|_| no_answer())? {
-        Ok(answer) => match answer.into_inner().status() {
+    match result.map_err(|_| no_answer())? {
+        Ok(response) => match response.into_inner().status() {
             ServingStatus::Serving => Ok(()),
-            ServingStatus::NotServing => Err(ProbeFailure::Failed(format!("{about}: not serving"))),
-            ServingStatus::ServiceUnknown => Err(ProbeFailure::Failed(format!("{about}: no such service"))),
-            ServingStatus::Unknown => Err(ProbeFailure::Failed(format!("{about}: unknown"))),
+            ServingStatus::NotServing => Err(ProbeFailure::Failed(format!("{label}: not serving"))),
+            ServingStatus::ServiceUnknown => Err(ProbeFailure::Failed(format!("{label}: no such service"))),
+            ServingStatus::Unknown => Err(ProbeFailure::Failed(format!("{label}: unknown"))),
         },
-        Err(status) => Err(ProbeFailure::Failed(format!("{about}: {}", describe_status(&status)))),
+        Err(status) => Err(ProbeFailure::Failed(format!("{label}: {}", describe_status(&status)))),
     }
 }
 
@@ -59,12 +59,12 @@ fn describe_status(status: &Status) -> String {
 
 /// Describes an error, preferring an I/O error in its source chain.
 fn cause(error: &(dyn Error + 'static)) -> String {
-    let mut at = Some(error);
-    while let Some(error) = at {
+    let mut current = Some(error);
+    while let Some(error) = current {
         if let Some(error) = error.downcast_ref::<io::Error>() {
             return reason(error);
         }
-        at = error.source();
+        current = error.source();
     }
     error.to_string()
 }

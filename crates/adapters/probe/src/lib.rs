@@ -1,7 +1,8 @@
 //! Probes a service once: over HTTP, TCP or gRPC, or with a program.
 //!
 //! Each probe opens a new connection, so that it reaches the process that is currently listening, and finishes within
-//! its timeout. Error messages are written for operators. They quote the service, so mask and then shorten them.
+//! its timeout. Error messages are written for operators. They may quote the service's output, so callers must first
+//! mask secrets in them and then truncate them.
 //!
 //! Out of scope: retries, redirects and TLS. `model` decides how many failures make a host unhealthy.
 
@@ -32,10 +33,11 @@ pub struct CommandContext {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Launcher {
     pub program: PathBuf,
-    /// Precedes the command.
+    /// The launcher's first argument, which the probe's command follows.
     pub argument: &'static str,
-    /// The exit code, and the start of the last line, with which it says that the command was not run.
-    pub not_run: (u8, &'static str),
+    /// How the launcher signals that it could not start the command: its exit code, and the prefix of its last line of
+    /// output.
+    pub start_failure: (u8, &'static str),
 }
 
 /// Resolves a command probe's context, or returns an error message. May block.

@@ -40,11 +40,11 @@ pub async fn http(
     address: SocketAddr,
 ) -> Result<(), ProbeFailure> {
     let request = request(path, headers, address)?;
-    let answered = fetch_status(timeout, request, address).await?;
-    if answered == status {
+    let actual = fetch_status(timeout, request, address).await?;
+    if actual == status {
         return Ok(());
     }
-    Err(ProbeFailure::Failed(format!("GET {path} answered {answered}")))
+    Err(ProbeFailure::Failed(format!("GET {path} answered {actual}")))
 }
 
 /// Connects, sends the request and returns the response status, all within `timeout`.
@@ -56,15 +56,19 @@ async fn fetch_status(
     let deadline = time::Instant::now() + timeout;
     let connected = time::timeout_at(deadline, connect(address)).await;
     let stream = connected.unwrap_or_else(|_| Err(no_connection(timeout, address)))?;
-    let answered = send(stream, request, deadline).await;
-    answered
+    let result = send(stream, request, deadline).await;
+    result
         .unwrap_or_else(|| Err(ProbeFailure::Failed(format!("no answer within {}", format_timeout(timeout)))))
 }
 
 async fn connect(address: SocketAddr) -> Result<TcpStream, ProbeFailure> {
     TcpStream::connect(address).await.map_err(|error| {
-        let words = format!("connect to {address}: {}", reason(&error));
-        if is_resource_exhaustion(&error) { ProbeFailure::NotRun(words) } else { ProbeFailure::Failed(words) }
+        let message = format!("connect to {address}: {}", reason(&error));
+        if is_resource_exhaustion(&error) {
+            ProbeFailure::NotRun(message)
+        } else {
+            ProbeFailure::Failed(message)
+        }
     })
 }
 
@@ -85,32 +89,33 @@ async fn send(
             Ok(response) => response,
             Err(error) => return Some((Err(failed(error)), false)),
         };
-        let (status, closes) = (response.status().as_u16(), closes(&response));
+        let status = response.status().as_u16();
+        let server_closes = server_closes(&response);
         let mut body = response.into_body();
         let until = deadline.min(time::Instant::now() + BODY_TIMEOUT);
         let _ = time::timeout_at(until, async { while let Some(Ok(_)) = body.frame().await {} }).await;
-        Some((Ok(status), closes))
+        Some((Ok(status), server_closes))
     };
-    let answered = {
+    let result = {
         // No automatic shutdown, because the code below decides which side closes first.
         let traffic = poll_fn(|context| connection.poll_without_shutdown(context));
         tokio::pin!(exchange);
         tokio::select! {
             biased;
-            answered = &mut exchange => answered,
+            result = &mut exchange => result,
             // If the connection ends, the exchange ends too, with a more specific result.
             _ = traffic => exchange.await,
         }
     };
     let stream = connection.into_parts().io.into_inner();
-    if matches!(answered, Some((_, true))) {
+    if matches!(result, Some((_, true))) {
         let until = deadline.min(time::Instant::now() + BODY_TIMEOUT);
         let _ = time::timeout_at(until, closed(&stream)).await;
         // Reset even if the server has not closed yet, because its FIN may be in flight.
         let _ = stream.set_zero_linger();
     }
     close(stream);
-    answered.map(|(status, _)| status)
+    result.map(|(status, _)| status)
 }
 
 /// A client that parses responses as leniently as curl.
@@ -125,11 +130,11 @@ fn client() -> http1::Builder {
 }
 
 /// Whether the server closes the connection by itself.
-fn closes<B>(response: &Response<B>) -> bool {
-    let has_option = |word: &str| {
+fn server_closes<B>(response: &Response<B>) -> bool {
+    let has_option = |name: &str| {
         let lines = response.headers().get_all(header::CONNECTION).into_iter();
-        let mut words = lines.filter_map(|line| line.to_str().ok()).flat_map(|line| line.split(','));
-        words.any(|option| option.trim().eq_ignore_ascii_case(word))
+        let mut options = lines.filter_map(|line| line.to_str().ok()).flat_map(|line| line.split(','));
+        options.any(|option| option.trim().eq_ignore_ascii_case(name))
     };
     has_option("close") || (response.version() == Version::HTTP_10 && !has_option("keep-alive"))
 }
@@ -176,14 +181,14 @@ fn request(
         return Err(invalid(&"the path must start with `/`"));
     }
     let mut request = Request::get(path).body(Empty::new()).map_err(|error| invalid(&error))?;
-    let sent = request.headers_mut();
-    sent.insert(header::USER_AGENT, HeaderValue::from_static("deployinator-probe"));
+    let request_headers = request.headers_mut();
+    request_headers.insert(header::USER_AGENT, HeaderValue::from_static("deployinator-probe"));
     let host = HeaderValue::try_from(address.to_string()).map_err(|error| invalid(&error))?;
-    sent.insert(header::HOST, host);
+    request_headers.insert(header::HOST, host);
     for (name, value) in headers {
         let name = HeaderName::try_from(name).map_err(|error| invalid(&error))?;
         let value = HeaderValue::try_from(value).map_err(|error| invalid(&error))?;
-        sent.insert(name, value);
+        request_headers.insert(name, value);
     }
     Ok(request)
 }

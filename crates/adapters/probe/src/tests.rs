@@ -110,7 +110,7 @@ async fn http_probe_uses_configured_request_and_status() {
     assert_eq!(request.matches("host:").count(), 1, "{request}");
     assert!(
         !request.contains("connection:"),
-        "a server that closes first cannot listen on its port again: {request}"
+        "asking the server to close would leave its port in TIME_WAIT: {request}"
     );
 }
 
@@ -202,7 +202,7 @@ async fn closed_port_reports_connection_refused() {
 
 #[tokio::test]
 async fn hanging_connect_times_out() {
-    // Nothing accepts from this backlog of one, so further connections hang.
+    // The listener never accepts. Once its backlog of one is full, further connection attempts hang.
     let socket = tokio::net::TcpSocket::new_v4().expect("create a socket");
     socket.bind("127.0.0.1:0".parse().expect("address should be valid")).expect("bind a loopback port");
     let listener = socket.listen(1).expect("listen on the socket");

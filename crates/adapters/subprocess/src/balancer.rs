@@ -20,11 +20,11 @@ const MAX_AGE_DURING_CHANGE: Duration = Duration::from_secs(1);
 
 /// Serializes the balancer calls of one service. Each of the service's balancers holds a clone.
 #[derive(Debug, Clone, Default)]
-pub struct CallQueue(Arc<Mutex<Recent>>);
+pub struct CallQueue(Arc<Mutex<RecentResults>>);
 
 /// The results of earlier calls.
 #[derive(Debug, Default)]
-struct Recent {
+struct RecentResults {
     /// When each target was last reported in service. Any later call for a target removes its entry.
     in_service: BTreeMap<SocketAddr, Instant>,
     /// The last call that timed out, and when.
@@ -75,7 +75,7 @@ impl ProgramBalancer {
         &self,
         action: Action,
         target: &Target,
-        read: impl FnOnce(&str, &mut Recent) -> Result<T, Failure>,
+        read: impl FnOnce(&str, &mut RecentResults) -> Result<T, Failure>,
     ) -> Result<T, Fault> {
         let queued = Instant::now();
         let mut recent = self.queue.0.lock().await;
@@ -128,11 +128,11 @@ impl Balancer for ProgramBalancer {
         .await
     }
 
-    /// Only an idle host passes an `age` above `MAX_AGE_DURING_CHANGE`. A cached result is reported as fresh, because
-    /// the host would otherwise poll again immediately.
+    /// Uses the cache only if `age` exceeds `MAX_AGE_DURING_CHANGE`, which means that the host is idle. A cached result
+    /// is reported with an age of zero, because the host would otherwise poll again immediately.
     async fn health_within(&self, target: &Target, age: Duration) -> Result<(TargetHealth, Duration), Fault> {
         let is_recent = |at: &Instant| at.elapsed() < HEALTH_CACHE_TTL;
-        if MAX_AGE_DURING_CHANGE < age
+        if age > MAX_AGE_DURING_CHANGE
             && self.queue.0.lock().await.in_service.get(&target.address).is_some_and(is_recent)
         {
             return Ok((TargetHealth::InService, Duration::ZERO));
@@ -154,9 +154,9 @@ impl Balancer for ProgramBalancer {
 /// Parses the program's output: one line with a state and an optional reason.
 fn parse_health(output: &str) -> Result<TargetHealth, String> {
     let line = output.trim();
-    let (word, reason) = line.split_once([' ', '\t']).unwrap_or((line, "no reason given"));
+    let (state, reason) = line.split_once([' ', '\t']).unwrap_or((line, "no reason given"));
     let reason = model::output::redact(&printable(reason.trim())).into_owned();
-    let health = match word {
+    let health = match state {
         _ if line.contains('\n') => None,
         "absent" => Some(TargetHealth::Absent),
         "initial" => Some(TargetHealth::Initial),

@@ -39,20 +39,20 @@ pub(crate) struct Failure {
 impl Program {
     /// Returns an error message with a suggested fix if the program cannot be started. Does not run the program.
     #[must_use]
-    pub fn obstacle(&self) -> Option<String> {
+    pub fn start_problem(&self) -> Option<String> {
         let is_runnable = |path: &Path| {
             access(path, Access::EXEC_OK)?;
             if path.is_file() { Ok(()) } else { Err(io::Error::from(io::ErrorKind::PermissionDenied)) }
         };
         let name = self.name();
-        let found = if name.contains('/') {
+        let result = if name.contains('/') {
             is_runnable(&Path::new("/").join(name))
         } else {
             let search = env::var_os("PATH").unwrap_or_else(|| "/bin:/usr/bin".into());
             let is_found = env::split_paths(&search).any(|dir| is_runnable(&dir.join(name)).is_ok());
             if is_found { Ok(()) } else { Err(io::ErrorKind::NotFound.into()) }
         };
-        found.err().map(|error| self.not_started(&error).text)
+        result.err().map(|error| self.not_started(&error).text)
     }
 
     /// Runs the program, and returns its standard output. `prepare` adds arguments and variables.
@@ -62,7 +62,7 @@ impl Program {
         prepare(&mut command);
         let finished = process::run(command, Stdout::Data { limit_bytes: OUTPUT_LIMIT_BYTES }, self.timeout);
         let finished = finished.await.map_err(|error| self.not_started(&error))?;
-        let Some(how) = finished.failure() else {
+        let Some(failure) = finished.failure() else {
             let data = finished.data.ok_or_else(|| self.invalid("printed more than 4 MiB"))?;
             return Ok(String::from_utf8_lossy(&data).into_owned());
         };
@@ -72,15 +72,17 @@ impl Program {
             Some(EXIT_PERMANENT) => FaultKind::Permanent,
             _ => FaultKind::Transient,
         };
-        let (name, table, timed_out) = (self.name(), &self.table, finished.status.is_none());
+        let name = self.name();
+        let table = &self.table;
+        let timed_out = finished.status.is_none();
         let message =
             finished.message.as_deref().map(|line| process::printable(&model::output::redact(line)));
         let text = match message {
-            Some(message) if !timed_out => format!("{name} {how}: {message}"),
-            None if !timed_out => format!("{name} {how}, without a message; run {table}.command by hand"),
+            Some(message) if !timed_out => format!("{name} {failure}: {message}"),
+            None if !timed_out => format!("{name} {failure}, without a message; run {table}.command by hand"),
             _ => {
                 let message = message.map(|message| format!(" ({message})")).unwrap_or_default();
-                format!("{name} {how}{message}; find out where it hangs, or raise {table}.timeout")
+                format!("{name} {failure}{message}; find out where it hangs, or raise {table}.timeout")
             }
         };
         Err(Failure { kind, text, timed_out, exit_code })
@@ -88,7 +90,8 @@ impl Program {
 
     /// The failure for a program that exited with 0 but printed invalid output. `problem` is appended to its name.
     pub(crate) fn invalid(&self, problem: &str) -> Failure {
-        let (name, problem) = (self.name(), model::output::redact(problem));
+        let name = self.name();
+        let problem = model::output::redact(problem);
         let text = format!("{name} {problem}; correct the program, or {}.command", self.table);
         Failure { kind: FaultKind::Permanent, text, timed_out: false, exit_code: None }
     }
@@ -101,7 +104,8 @@ impl Program {
             }
             _ => (FaultKind::Transient, "check the file and the host's resources"),
         };
-        let (name, reason) = (self.name(), process::reason(error));
+        let name = self.name();
+        let reason = process::reason(error);
         let text = format!("run {name}: {reason}; {fix}, or correct {}.command", self.table);
         Failure { kind, text, timed_out: false, exit_code: None }
     }

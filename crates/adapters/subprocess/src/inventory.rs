@@ -15,7 +15,7 @@ use std::{
 };
 
 use model::HostId;
-use ports::{Fault, Inventory, Listed, ListedState};
+use ports::{Fault, Inventory, ListedHost, ListedState};
 use tokio::{sync::watch, time::Instant};
 use tracing::{info, warn};
 
@@ -61,7 +61,7 @@ struct State {
 struct Run {
     started: Instant,
     ended: Instant,
-    result: Result<Vec<Listed>, Failure>,
+    result: Result<Vec<ListedHost>, Failure>,
     notice: Option<String>,
 }
 
@@ -80,15 +80,16 @@ impl ProgramInventory {
     }
 
     async fn run(self) {
-        let (options, started) = (&*self.options, Instant::now());
+        let options = &*self.options;
+        let started = Instant::now();
         let result = options.program.call(|_| ()).await.and_then(|output| {
             lines::parse(&output, options).map_err(|problem| options.program.invalid(&problem))
         });
         self.state.send_modify(|state| {
-            if let Some(own) = result.iter().flatten().find(|listed| listed.host == options.host) {
-                state.own_zone.clone_from(&own.zone);
+            if let Some(own_entry) = result.iter().flatten().find(|listed| listed.host == options.host) {
+                state.own_zone.clone_from(&own_entry.zone);
             }
-            // The output may predate a host that joined during the run.
+            // Ignore hosts that were first missed after this run began: they may have joined too late to be listed.
             let unlisted = state.unlisted.iter().filter(|(_, since)| **since <= started);
             let notice = notice(&result, unlisted.map(|(host, _)| host).chain([&options.host]).collect());
             match (&notice, state.last.as_ref().and_then(|last| last.notice.as_ref())) {
@@ -102,7 +103,7 @@ impl ProgramInventory {
     }
 
     /// Returns the result of the latest run, starting new runs until one satisfies `is_recent`.
-    async fn list_if(&self, is_recent: impl Fn(&Run) -> bool) -> Result<Vec<Listed>, Fault> {
+    async fn list_if(&self, is_recent: impl Fn(&Run) -> bool) -> Result<Vec<ListedHost>, Fault> {
         let mut changes = self.state.subscribe();
         loop {
             let recent =
@@ -119,13 +120,14 @@ impl ProgramInventory {
 
 #[ports::async_trait]
 impl Inventory for ProgramInventory {
-    async fn list(&self) -> Result<Vec<Listed>, Fault> {
+    async fn list(&self) -> Result<Vec<ListedHost>, Fault> {
         let InventoryOptions { poll, program, .. } = &*self.options;
         let is_due = self.state.borrow().last.as_ref().is_some_and(|run| *poll <= run.ended.elapsed());
         if is_due {
             self.start();
         }
-        // Only an infrequent caller finds a result this old. Make it wait for a new run instead of returning stale data.
+        // The cached result exceeds this age only if `list` is rarely called. In that case, wait for a new run instead
+        // of returning stale data.
         self.list_if(|run| run.ended.elapsed() < *poll * 2 + program.timeout).await
     }
 
@@ -135,8 +137,8 @@ impl Inventory for ProgramInventory {
         self.state.borrow().own_zone.clone()
     }
 
-    fn set_leading(&self, all: bool) {
-        if !all {
+    fn set_leading(&self, is_leading: bool) {
+        if !is_leading {
             self.state.send_modify(|state| state.unlisted.clear());
         }
     }
@@ -151,8 +153,8 @@ impl Inventory for ProgramInventory {
     }
 
     async fn confirm_terminated(&self, hosts: BTreeSet<HostId>) -> Result<BTreeSet<HostId>, Fault> {
-        let asked = Instant::now();
-        let listed = self.list_if(|run| asked <= run.started).await?;
+        let requested_at = Instant::now();
+        let listed = self.list_if(|run| requested_at <= run.started).await?;
         let terminated = listed.into_iter().filter(|listed| listed.state == ListedState::Terminated);
         Ok(terminated.map(|listed| listed.host).filter(|host| hosts.contains(host)).collect())
     }
@@ -163,7 +165,7 @@ impl Inventory for ProgramInventory {
 }
 
 /// Describes a failed run, or the `expected` hosts that are missing from the output.
-fn notice(result: &Result<Vec<Listed>, Failure>, mut expected: BTreeSet<&HostId>) -> Option<String> {
+fn notice(result: &Result<Vec<ListedHost>, Failure>, mut expected: BTreeSet<&HostId>) -> Option<String> {
     let listed = match result {
         Ok(listed) => listed,
         Err(failure) => {
@@ -173,15 +175,15 @@ fn notice(result: &Result<Vec<Listed>, Failure>, mut expected: BTreeSet<&HostId>
     for listed in listed {
         expected.remove(&listed.host);
     }
-    let named: Vec<&str> = expected.iter().take(NAMED_LIMIT).map(|host| host.as_str()).collect();
-    let more = match expected.len() - named.len() {
+    let names: Vec<&str> = expected.iter().take(NAMED_LIMIT).map(|host| host.as_str()).collect();
+    let more = match expected.len() - names.len() {
         0 => String::new(),
         count => format!(" and {count} more"),
     };
-    (!named.is_empty()).then(|| {
+    (!names.is_empty()).then(|| {
         format!(
             "does not find {}{more} in the inventory; an unlisted host keeps its place and its locks. Make inventory.command list it, or if it is permanently gone, run `deployinator hosts remove HOST --reason WHY`",
-            named.join(", ")
+            names.join(", ")
         )
     })
 }

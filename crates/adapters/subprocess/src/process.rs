@@ -16,7 +16,7 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, wa
 use tokio::{net::unix::pipe, task, time};
 
 const CHUNK_BYTES: usize = 4096;
-/// Enough for the longest secret, which must be masked before the line is shortened.
+/// Maximum captured length of a line. The longest secret must fit, because a truncated secret could not be masked.
 const LINE_BYTES: usize = 128 << 10;
 /// Maximum number of characters of output to quote in an error.
 const MESSAGE_LIMIT: usize = 500;
@@ -34,7 +34,7 @@ pub enum Stdout {
 
 /// The result of a run.
 #[derive(Debug)]
-pub struct Finished {
+pub struct RunOutput {
     /// `None` if the program timed out and was killed.
     pub status: Option<ExitStatus>,
     /// The standard output captured with [`Stdout::Data`]. `None` if it exceeded the size limit.
@@ -44,7 +44,7 @@ pub struct Finished {
     timeout: Duration,
 }
 
-impl Finished {
+impl RunOutput {
     /// Describes the failure as a phrase to append to the program's name, such as "exited with code 3". `None` on success.
     #[must_use]
     pub fn failure(&self) -> Option<String> {
@@ -64,7 +64,7 @@ impl Finished {
 ///
 /// # Errors
 /// The program cannot be started or waited for. [`reason`] describes the error.
-pub async fn run(mut command: Command, stdout: Stdout, timeout: Duration) -> io::Result<Finished> {
+pub async fn run(mut command: Command, stdout: Stdout, timeout: Duration) -> io::Result<RunOutput> {
     let (mut messages, messages_end) = Output::open(Stdout::Messages)?;
     let (mut data, data_end) = match stdout {
         Stdout::Messages => (None, messages_end.try_clone()?),
@@ -95,8 +95,8 @@ pub async fn run(mut command: Command, stdout: Stdout, timeout: Duration) -> io:
         let _ = time::timeout(KILL_TIMEOUT, group.exited()).await;
         None
     };
-    let data = data.map(Output::finish).filter(|data| !data.overflowed).map(|data| data.kept);
-    Ok(Finished { status, data, message: last_line(&messages.finish().kept), timeout })
+    let data = data.map(Output::finish).filter(|data| !data.overflowed).map(|data| data.captured);
+    Ok(RunOutput { status, data, message: last_line(&messages.finish().captured), timeout })
 }
 
 /// Describes an error of [`run`].
@@ -180,13 +180,14 @@ impl Drop for Group {
     }
 }
 
-/// Buffers the output of one pipe. Of messages, it keeps only the start of the last lines.
+/// Buffers the output of one pipe. With [`Stdout::Messages`], it keeps only the last non-blank line and the unfinished
+/// line after it, each truncated to `LINE_BYTES`.
 struct Output {
     pipe: pipe::Receiver,
-    kept: Vec<u8>,
+    captured: Vec<u8>,
     usage: Stdout,
-    /// The start of the unfinished line in `kept`.
-    line: usize,
+    /// The start of the unfinished line in `captured`.
+    line_start: usize,
     overflowed: bool,
 }
 
@@ -194,14 +195,14 @@ impl Output {
     fn open(usage: Stdout) -> io::Result<(Self, io::PipeWriter)> {
         let (read, write) = io::pipe()?;
         let pipe = pipe::Receiver::from_owned_fd(read.into())?;
-        Ok((Self { pipe, kept: Vec::new(), usage, line: 0, overflowed: false }, write))
+        Ok((Self { pipe, captured: Vec::new(), usage, line_start: 0, overflowed: false }, write))
     }
 
     async fn read_forever(&mut self) -> Infallible {
         let mut buffer = [0; CHUNK_BYTES];
         while self.pipe.readable().await.is_ok() {
             match self.pipe.try_read(&mut buffer) {
-                Ok(count @ 1..) => self.keep(&buffer[..count]),
+                Ok(count @ 1..) => self.capture(&buffer[..count]),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 Ok(0) | Err(_) => break,
             }
@@ -211,30 +212,30 @@ impl Output {
         pending().await
     }
 
-    fn keep(&mut self, bytes: &[u8]) {
+    fn capture(&mut self, bytes: &[u8]) {
         match self.usage {
             Stdout::Messages => {
                 bytes.split_inclusive(|byte| *byte == b'\n').for_each(|part| self.add_to_line(part));
             }
-            Stdout::Data { limit_bytes } if self.kept.len() + bytes.len() > limit_bytes => {
+            Stdout::Data { limit_bytes } if self.captured.len() + bytes.len() > limit_bytes => {
                 self.overflowed = true;
             }
-            Stdout::Data { .. } => self.kept.extend_from_slice(bytes),
+            Stdout::Data { .. } => self.captured.extend_from_slice(bytes),
         }
     }
 
     fn add_to_line(&mut self, part: &[u8]) {
-        self.kept.extend_from_slice(part);
-        self.kept.truncate(self.line + LINE_BYTES);
+        self.captured.extend_from_slice(part);
+        self.captured.truncate(self.line_start + LINE_BYTES);
         if !part.ends_with(b"\n") {
             return;
         }
-        if self.kept[self.line..].trim_ascii().is_empty() {
-            self.kept.truncate(self.line);
+        if self.captured[self.line_start..].trim_ascii().is_empty() {
+            self.captured.truncate(self.line_start);
         } else {
-            self.kept.drain(..self.line);
-            self.kept.push(b'\n');
-            self.line = self.kept.len();
+            self.captured.drain(..self.line_start);
+            self.captured.push(b'\n');
+            self.line_start = self.captured.len();
         }
     }
 
@@ -246,7 +247,7 @@ impl Output {
         for _ in 0..256 {
             match rustix::io::retry_on_intr(|| rustix::io::read(&self.pipe, &mut buffer[..])) {
                 Ok(0) | Err(_) => break,
-                Ok(count) => self.keep(&buffer[..count]),
+                Ok(count) => self.capture(&buffer[..count]),
             }
         }
         self

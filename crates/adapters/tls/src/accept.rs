@@ -16,7 +16,7 @@ use tokio::{net::TcpStream, time::timeout};
 use tokio_rustls::{TlsAcceptor, TlsStream, rustls::pki_types::CertificateDer};
 
 use crate::{
-    credentials::{Credentials, Loaded},
+    credentials::{Credentials, LoadedCredentials},
     expiry::Expiry,
     handshake::{BY_CA, BY_KEY},
     introduction::{Introduction, Side},
@@ -60,15 +60,15 @@ impl Identity {
 pub struct ClientCertificate {
     chain: Vec<CertificateDer<'static>>,
     key: Option<KeyId>,
-    at: IpAddr,
+    peer_ip: IpAddr,
     credentials: Credentials,
     cached: Mutex<Option<CachedVerification>>,
 }
 
 struct CachedVerification {
-    at: Instant,
-    by: Arc<Loaded>,
-    found: Result<Name, TrustError>,
+    verified_at: Instant,
+    snapshot: Arc<LoadedCredentials>,
+    result: Result<Name, TrustError>,
 }
 
 impl ClientCertificate {
@@ -89,10 +89,10 @@ impl ClientCertificate {
     /// # Errors
     /// The certificate is invalid and the key is unknown, or the key or host is banned.
     pub fn identity(&self) -> Result<Identity, TrustError> {
-        let identity = self.certified().map(Identity::Certified).or_else(|distrust| {
+        let identity = self.certified().map(Identity::Certified).or_else(|error| {
             let notary = self.credentials.sources.notary.as_ref();
-            let known = notary.and_then(|notary| notary.book().get(self.key?, self.at));
-            known.map(|entry| Identity::Proven(entry.verified)).ok_or(distrust)
+            let known = notary.and_then(|notary| notary.book().get(self.key?, self.peer_ip));
+            known.map(|entry| Identity::Proven(entry.verified)).ok_or(error)
         })?;
         self.credentials.check_bans(self.key, identity.host()).map(|()| identity)
     }
@@ -122,14 +122,18 @@ impl ClientCertificate {
         let loaded = self.credentials.snapshot();
         let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(cached) = &*cached
-            && cached.at.elapsed() < VERIFICATION_TTL
-            && Arc::ptr_eq(&cached.by, &loaded)
+            && cached.verified_at.elapsed() < VERIFICATION_TTL
+            && Arc::ptr_eq(&cached.snapshot, &loaded)
         {
-            return cached.found.clone();
+            return cached.result.clone();
         }
-        let found = loaded.verify_client(&self.chain);
-        *cached = Some(CachedVerification { at: Instant::now(), by: loaded, found: found.clone() });
-        found
+        let result = loaded.verify_client(&self.chain);
+        *cached = Some(CachedVerification {
+            verified_at: Instant::now(),
+            snapshot: loaded,
+            result: result.clone(),
+        });
+        result
     }
 }
 
@@ -149,7 +153,7 @@ pub async fn accept(
     if first != [HANDSHAKE_RECORD] {
         return Ok((Wire::Plain(stream), None));
     }
-    let at = stream.peer_addr()?.ip().to_canonical();
+    let peer_ip = stream.peer_addr()?.ip().to_canonical();
     let loaded = credentials.snapshot();
     let accepted = timeout(HANDSHAKE_TIMEOUT, TlsAcceptor::from(loaded.server.clone()).accept(stream)).await;
     let mut stream = accepted.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
@@ -160,18 +164,18 @@ pub async fn accept(
     {
         // A client without a key only wanted to read this agent's key (see `key_at`).
         key.ok_or(io::ErrorKind::ConnectionAborted)?;
-        let own = loaded.own.as_ref().map(|own| own.id).filter(|_| protocol == BY_KEY);
+        let own_key = loaded.self_signed.as_ref().map(|own_key| own_key.id).filter(|_| protocol == BY_KEY);
         let introduction = Introduction {
             notary,
             side: Side::Server,
-            own,
+            own_key,
             renewal: loaded.renewal.clone(),
-            theirs: key,
-            at,
+            peer_key: key,
+            peer_ip,
         };
         introduction.introduce(&mut stream).await.map_err(io::Error::other)?;
     }
-    let shown =
-        ClientCertificate { chain, key, at, credentials: credentials.clone(), cached: Mutex::default() };
-    Ok((Wire::Tls(Box::new(TlsStream::from(stream))), Some(shown)))
+    let certificate =
+        ClientCertificate { chain, key, peer_ip, credentials: credentials.clone(), cached: Mutex::default() };
+    Ok((Wire::Tls(Box::new(TlsStream::from(stream))), Some(certificate)))
 }

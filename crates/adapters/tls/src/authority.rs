@@ -29,10 +29,10 @@ const BACKDATE: Duration = DAY;
 /// A failure to create or load a CA, or to issue a certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum AuthorityError {
-    #[error("{did} {}", path.display())]
+    #[error("{action} {}", path.display())]
     File {
         /// The operation that failed.
-        did: &'static str,
+        action: &'static str,
         path: PathBuf,
         source: io::Error,
     },
@@ -75,7 +75,7 @@ impl std::str::FromStr for Address {
 
 /// The result of [`Authority::issue`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Issued {
+pub struct IssuedCertificate {
     pub name: Name,
     /// The directory to copy to the certificate's owner.
     pub folder: PathBuf,
@@ -117,8 +117,8 @@ impl Authority {
         let certificate = read(&folder.join("ca.crt"))?;
         let der = CertificateDer::from_pem_slice(certificate.as_bytes());
         let der = der.map_err(|error| malformed(format!("ca.crt: {error}")))?;
-        let own = EndEntityCert::try_from(&der).map_err(|error| malformed(format!("ca.crt: {error}")))?;
-        let fleet = own.valid_uri_names().find(|name| name.starts_with("spiffe://")).map(str::to_owned);
+        let parsed = EndEntityCert::try_from(&der).map_err(|error| malformed(format!("ca.crt: {error}")))?;
+        let fleet = parsed.valid_uri_names().find(|name| name.starts_with("spiffe://")).map(str::to_owned);
         let fleet = fleet.ok_or_else(|| malformed("ca.crt does not name a fleet".into()))?;
         let key = KeyPair::from_pem(&read(&folder.join("ca.key"))?);
         let key = key.map_err(|error| malformed(format!("ca.key: {error}")))?;
@@ -144,20 +144,20 @@ impl Authority {
     pub fn issue(
         &self,
         kind: Kind,
-        own: &HostId,
+        id: &HostId,
         days: u32,
         folder: &Path,
-    ) -> Result<Issued, AuthorityError> {
+    ) -> Result<IssuedCertificate, AuthorityError> {
         let key_file = folder.join("tls.key");
         let renewed = key_file.exists();
         let key = if renewed { KeyPair::from_pem(&read(&key_file)?)? } else { KeyPair::generate()? };
-        let certificate = self.certify(kind, own, days, &key)?;
+        let certificate = self.certify(kind, id, days, &key)?;
         if !renewed {
             create_dir(folder)?;
             write_new(&key_file, &key.serialize_pem(), 0o600)?;
         }
         self.store(&certificate, folder)?;
-        Ok(Issued { name: self.name(kind, own), folder: folder.to_owned(), renewed })
+        Ok(IssuedCertificate { name: self.name(kind, id), folder: folder.to_owned(), renewed })
     }
 
     /// Returns a certificate for a public key, as PEM.
@@ -167,17 +167,17 @@ impl Authority {
     pub fn certify(
         &self,
         kind: Kind,
-        own: &HostId,
+        id: &HostId,
         days: u32,
         key: &impl PublicKeyData,
     ) -> Result<String, AuthorityError> {
-        let mut params = params(own.as_str(), self.name(kind, own).to_string(), days)?;
+        let mut params = params(id.as_str(), self.name(kind, id).to_string(), days)?;
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         if kind == Kind::Host {
             params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
-            let addresses = own.as_str().parse().into_iter().chain(self.addresses.iter().cloned());
+            let addresses = id.as_str().parse().into_iter().chain(self.addresses.iter().cloned());
             params.subject_alt_names.extend(addresses.map(|Address(name)| name));
         }
         let mut issuer = CertificateParams::default();
@@ -203,8 +203,8 @@ impl Authority {
 
     /// The name in a certificate of this CA.
     #[must_use]
-    pub fn name(&self, kind: Kind, own: &HostId) -> Name {
-        Name { fleet: self.fleet.clone(), kind, own: own.to_string() }
+    pub fn name(&self, kind: Kind, id: &HostId) -> Name {
+        Name { fleet: self.fleet.clone(), kind, id: id.to_string() }
     }
 }
 
@@ -214,9 +214,9 @@ fn distinguished_name(name: &str) -> DistinguishedName {
     names
 }
 
-fn params(common: &str, uri: String, days: u32) -> Result<CertificateParams, AuthorityError> {
+fn params(common_name: &str, uri: String, days: u32) -> Result<CertificateParams, AuthorityError> {
     let mut params = CertificateParams::default();
-    params.distinguished_name = distinguished_name(common);
+    params.distinguished_name = distinguished_name(common_name);
     params.subject_alt_names = vec![SanType::URI(uri.try_into()?)];
     let now = SystemTime::now();
     params.not_before = (now - BACKDATE).into();
@@ -226,14 +226,14 @@ fn params(common: &str, uri: String, days: u32) -> Result<CertificateParams, Aut
 
 fn read(path: &Path) -> Result<String, AuthorityError> {
     fs::read_to_string(path).map_err(|source| AuthorityError::File {
-        did: "read",
+        action: "read",
         path: path.to_owned(),
         source,
     })
 }
 
 fn create_dir(folder: &Path) -> Result<(), AuthorityError> {
-    let failed = |source| AuthorityError::File { did: "create", path: folder.to_owned(), source };
+    let failed = |source| AuthorityError::File { action: "create", path: folder.to_owned(), source };
     fs::create_dir_all(folder).map_err(failed)
 }
 
@@ -245,7 +245,7 @@ pub(crate) fn write_new(path: &Path, text: &str, mode: u32) -> Result<(), Author
             Err(AuthorityError::Exists(path.to_owned()))
         }
         written => {
-            written.map_err(|source| AuthorityError::File { did: "write", path: path.to_owned(), source })
+            written.map_err(|source| AuthorityError::File { action: "write", path: path.to_owned(), source })
         }
     }
 }
@@ -253,5 +253,5 @@ pub(crate) fn write_new(path: &Path, text: &str, mode: u32) -> Result<(), Author
 /// Replaces the file atomically, because an agent may be reading it.
 fn replace(path: &Path, text: &str) -> Result<(), AuthorityError> {
     let written = atomicfile::replace(path, text.as_bytes(), atomicfile::PUBLIC);
-    written.map_err(|source| AuthorityError::File { did: "write", path: path.to_owned(), source })
+    written.map_err(|source| AuthorityError::File { action: "write", path: path.to_owned(), source })
 }

@@ -26,7 +26,7 @@ const MAX_UNCONFIRMED: usize = 128;
 
 /// A part of the fleet's keyring.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Excerpt {
+pub struct KeyringExcerpt {
     pub cluster: ClusterId,
     /// The revision at which the excerpt was taken.
     pub revision: Revision,
@@ -70,32 +70,34 @@ struct BookState {
     bans: BTreeSet<Ban>,
     /// Bans carried over from the previous cluster, because the current one may be empty and awaiting recovery.
     #[serde(default)]
-    former_bans: BTreeSet<Ban>,
+    #[serde(rename = "former_bans")]
+    previous_bans: BTreeSet<Ban>,
 }
 
 impl Book {
     /// Loads the book. Starts empty if the file is unreadable or belongs to another fleet.
     #[must_use]
     pub fn open(file: &Path, fleet: &str) -> Self {
-        let written = fs::read(file).ok().and_then(|text| serde_json::from_slice::<BookState>(&text).ok());
-        let state = written.filter(|state| state.fleet == fleet);
+        let stored = fs::read(file).ok().and_then(|text| serde_json::from_slice::<BookState>(&text).ok());
+        let state = stored.filter(|state| state.fleet == fleet);
         let state = state.unwrap_or_else(|| BookState { fleet: fleet.into(), ..BookState::default() });
         Self { file: file.to_owned(), state: Mutex::new(state), writing: Mutex::default() }
     }
 
     /// Looks up an unexpired key. A host's key is valid only from its recorded address.
     #[must_use]
-    pub fn get(&self, key: KeyId, at: IpAddr) -> Option<Entry> {
+    pub fn get(&self, key: KeyId, peer_ip: IpAddr) -> Option<Entry> {
         let entry = self.lock().entries.get(&key).cloned()?;
-        let is_wrong_address = matches!(entry.verified.owner, Owner::Host { address, .. } if address != at);
+        let is_wrong_address =
+            matches!(entry.verified.owner, Owner::Host { address, .. } if address != peer_ip);
         (entry.verified.is_valid(now()) && !is_wrong_address).then_some(entry)
     }
 
-    /// The entries that match `wanted`.
+    /// The entries that match `predicate`.
     #[must_use]
-    pub fn find(&self, wanted: impl Fn(&Entry) -> bool) -> BTreeMap<KeyId, Entry> {
+    pub fn find(&self, predicate: impl Fn(&Entry) -> bool) -> BTreeMap<KeyId, Entry> {
         let state = self.lock();
-        let found = state.entries.iter().filter(|(_, entry)| wanted(entry));
+        let found = state.entries.iter().filter(|(_, entry)| predicate(entry));
         found.map(|(key, entry)| (*key, entry.clone())).collect()
     }
 
@@ -115,7 +117,7 @@ impl Book {
     #[must_use]
     pub fn remembered_bans(&self) -> BTreeSet<Ban> {
         let state = self.lock();
-        &state.bans | &state.former_bans
+        &state.bans | &state.previous_bans
     }
 
     /// Whether this ban is in effect.
@@ -128,11 +130,12 @@ impl Book {
     ///
     /// # Errors
     /// The token has already been used here.
-    pub fn note(&self, key: KeyId, owner: Owner, token: Option<Ticket>) -> Result<(), Refusal> {
-        let (mut state, at) = (self.lock(), now());
+    pub fn record(&self, key: KeyId, owner: Owner, token: Option<Ticket>) -> Result<(), Refusal> {
+        let mut state = self.lock();
+        let at = now();
         if let Some(token) = &token {
             state.tokens.check("token", token)?;
-            state.tokens.take(token.clone());
+            state.tokens.mark_used(token.clone());
         }
         state.entries.retain(|_, entry| entry.verified.is_valid(at));
         let is_unconfirmed_sibling =
@@ -158,9 +161,10 @@ impl Book {
         }
     }
 
-    /// Applies an excerpt of the keyring. Keys that match `asked` but are missing from the excerpt count as revoked.
-    pub fn merge(&self, excerpt: &Excerpt, asked: impl Fn(&KeyId) -> bool) {
-        let has_changed = self.lock().merge(excerpt, asked, now());
+    /// Applies an excerpt of the keyring. `was_requested` tells which keys the excerpt was meant to cover. Such a key
+    /// counts as revoked if the excerpt lacks it.
+    pub fn merge(&self, excerpt: &KeyringExcerpt, was_requested: impl Fn(&KeyId) -> bool) {
+        let has_changed = self.lock().merge(excerpt, was_requested, now());
         if has_changed {
             self.save();
         }
@@ -182,11 +186,16 @@ impl Book {
 
 impl BookState {
     /// Returns whether the book needs saving.
-    fn merge(&mut self, excerpt: &Excerpt, asked: impl Fn(&KeyId) -> bool, now: WallTime) -> bool {
+    fn merge(
+        &mut self,
+        excerpt: &KeyringExcerpt,
+        was_requested: impl Fn(&KeyId) -> bool,
+        now: WallTime,
+    ) -> bool {
         if self.cluster.as_ref() != Some(&excerpt.cluster) {
             // Revisions from different clusters are not comparable.
             (self.cluster, self.revision) = (Some(excerpt.cluster.clone()), Revision(0));
-            self.former_bans = self.bans.clone();
+            self.previous_bans = self.bans.clone();
             self.entries
                 .values_mut()
                 .filter_map(|entry| entry.confirmed.as_mut())
@@ -197,14 +206,15 @@ impl BookState {
         let is_revoked = |entry: &Entry| match entry.confirmed {
             Some(at) => at <= excerpt.revision,
             None if entry.verified.owner.host().is_none() => !entry.verified.is_valid(now),
-            None => !excerpt.keys.is_empty() && CONFIRMATION_GRACE_MS < now.0.abs_diff(entry.verified.at.0),
+            None => !excerpt.keys.is_empty() && now.0.abs_diff(entry.verified.at.0) > CONFIRMATION_GRACE_MS,
         };
-        self.entries.retain(|key, entry| excerpt.keys.contains_key(key) || !asked(key) || !is_revoked(entry));
+        self.entries
+            .retain(|key, entry| excerpt.keys.contains_key(key) || !was_requested(key) || !is_revoked(entry));
         let mut has_changed = false;
         if self.revision <= excerpt.revision {
             (self.revision, self.tls_only) = (excerpt.revision, excerpt.tls_only);
             has_changed = std::mem::replace(&mut self.bans, excerpt.bans.clone()) != excerpt.bans;
-            self.former_bans.retain(|ban| !excerpt.bans.contains(ban));
+            self.previous_bans.retain(|ban| !excerpt.bans.contains(ban));
         }
         has_changed |= before != (self.entries.len(), self.tls_only);
         for (key, verified) in excerpt.keys.iter().filter(|(_, verified)| verified.is_valid(now)) {
@@ -249,9 +259,9 @@ mod tests {
         Owner::Host { host: "i-1".parse().unwrap(), address: HOST_IP }
     }
 
-    fn excerpt(cluster: &str, revision: u64, keys: &[KeyId]) -> Excerpt {
+    fn excerpt(cluster: &str, revision: u64, keys: &[KeyId]) -> KeyringExcerpt {
         let keys = keys.iter().map(|key| (*key, Verified { owner: host(), at: WallTime(1) })).collect();
-        Excerpt {
+        KeyringExcerpt {
             cluster: cluster.parse().unwrap(),
             revision: Revision(revision),
             keys,
@@ -265,15 +275,15 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("keys.json");
         let job = || Owner::Token { issuer: "ci".into(), claims: BTreeMap::new() };
-        let token = || Some(Ticket { ends: WallTime(9), number: "1".into() });
+        let token = || Some(Ticket { expires_at: WallTime(9), nonce: "1".into() });
         let book = Book::open(&file, "prod");
-        book.note(ONE, host(), None).unwrap();
-        book.note(TWO, job(), token()).unwrap();
+        book.record(ONE, host(), None).unwrap();
+        book.record(TWO, job(), token()).unwrap();
 
         let book = Book::open(&file, "prod");
         assert!(book.get(ONE, HOST_IP).is_some() && book.get(ONE, OTHER_IP).is_none());
         assert!(book.get(TWO, OTHER_IP).is_some());
-        assert!(book.note(KeyId([3; 32]), job(), token()).is_err());
+        assert!(book.record(KeyId([3; 32]), job(), token()).is_err());
         book.lock().entries.values_mut().for_each(|entry| entry.verified.at.0 -= USER_KEY_TTL_MS);
         assert!(book.get(ONE, HOST_IP).is_some() && book.get(TWO, HOST_IP).is_none());
         assert!(Book::open(&file, "staging").get(ONE, HOST_IP).is_none());
@@ -285,13 +295,13 @@ mod tests {
         let file = dir.path().join("keys.json");
         let ban = Ban::Key(ONE);
         Book::open(&file, "prod")
-            .merge(&Excerpt { bans: [ban.clone()].into(), ..excerpt("c1", 9, &[]) }, |_| true);
+            .merge(&KeyringExcerpt { bans: [ban.clone()].into(), ..excerpt("c1", 9, &[]) }, |_| true);
         let book = Book::open(&file, "prod");
         book.merge(&excerpt("c1", 8, &[]), |_| true);
         assert!(book.has_ban(&ban));
         book.merge(&excerpt("c1", 10, &[]), |_| true);
         assert!(!book.has_ban(&ban));
-        book.merge(&Excerpt { bans: [ban.clone()].into(), ..excerpt("c1", 11, &[]) }, |_| true);
+        book.merge(&KeyringExcerpt { bans: [ban.clone()].into(), ..excerpt("c1", 11, &[]) }, |_| true);
         book.merge(&excerpt("c2", 1, &[]), |_| true);
         assert_eq!(
             Book::open(&file, "prod").remembered_bans(),
@@ -306,7 +316,7 @@ mod tests {
         let book = Book::open(&dir.path().join("keys.json"), "prod");
         let known = || [ONE, TWO].map(|key| book.get(key, HOST_IP).is_some());
         book.merge(&excerpt("c1", 9, &[ONE]), |_| true);
-        book.note(TWO, host(), None).unwrap();
+        book.record(TWO, host(), None).unwrap();
         book.merge(&excerpt("c1", 8, &[]), |_| true);
         book.merge(&excerpt("c1", 10, &[]), |_| false);
         assert_eq!(known(), [true, true], "the first key must not be revoked yet");

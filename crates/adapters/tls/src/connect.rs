@@ -25,7 +25,7 @@ use tokio_rustls::{
 use tower_service::Service;
 
 use crate::{
-    credentials::{Credentials, Loaded},
+    credentials::{Credentials, LoadedCredentials},
     expiry::Expiry,
     handshake::{self, BY_CA, BY_KEY, HTTP2},
     introduction::{Introduction, IntroductionError, Side},
@@ -55,29 +55,35 @@ pub enum ConnectError {
 #[derive(Debug, Clone)]
 pub struct Connector {
     credentials: Credentials,
-    from: Option<IpAddr>,
-    wanted: Option<HostId>,
+    local_ip: Option<IpAddr>,
+    expected_host: Option<HostId>,
     or_plaintext: bool,
-    within: Duration,
+    connect_timeout: Duration,
 }
 
 impl Connector {
     /// Creates a connector that accepts any host in the credentials' fleet.
     #[must_use]
     pub fn new(credentials: Credentials) -> Self {
-        Self { credentials, from: None, wanted: None, or_plaintext: false, within: Duration::MAX }
+        Self {
+            credentials,
+            local_ip: None,
+            expected_host: None,
+            or_plaintext: false,
+            connect_timeout: Duration::MAX,
+        }
     }
 
     /// Binds to this local address.
     #[must_use]
-    pub fn from(self, from: Option<IpAddr>) -> Self {
-        Self { from, ..self }
+    pub fn local_ip(self, local_ip: Option<IpAddr>) -> Self {
+        Self { local_ip, ..self }
     }
 
     /// Requires the peer to be this host.
     #[must_use]
     pub fn to_host(self, host: Option<HostId>) -> Self {
-        Self { wanted: host, ..self }
+        Self { expected_host: host, ..self }
     }
 
     /// Allows a fallback to plaintext while the fleet migrates to TLS.
@@ -88,8 +94,8 @@ impl Connector {
 
     /// Sets the timeout for the TCP connect and, separately, for the handshake. It does not cover proof verification.
     #[must_use]
-    pub fn within(self, within: Duration) -> Self {
-        Self { within, ..self }
+    pub fn connect_timeout(self, connect_timeout: Duration) -> Self {
+        Self { connect_timeout, ..self }
     }
 
     async fn connect(self, uri: Uri) -> Result<TokioIo<Wire>, ConnectError> {
@@ -103,10 +109,20 @@ impl Connector {
     }
 
     fn unless_banned(&self, stream: Stream) -> Result<Wire, ConnectError> {
-        let (key, at) =
-            (chain(&stream).first().and_then(key_of), stream.get_ref().0.peer_addr()?.ip().to_canonical());
-        let proven =
-            || self.credentials.sources.notary.as_ref()?.book().get(key?, at)?.verified.owner.host().cloned();
+        let key = chain(&stream).first().and_then(key_of);
+        let peer_ip = stream.get_ref().0.peer_addr()?.ip().to_canonical();
+        let proven = || {
+            self.credentials
+                .sources
+                .notary
+                .as_ref()?
+                .book()
+                .get(key?, peer_ip)?
+                .verified
+                .owner
+                .host()
+                .cloned()
+        };
         let host =
             proven().or_else(|| trust::name(&[], chain(&stream), None, "", UnixTime::now()).ok()?.host());
         let peer = Peer { credentials: self.credentials.clone(), key, host };
@@ -120,33 +136,38 @@ impl Connector {
         if let Some((key, trust_store)) = &loaded.certified {
             let stream = self.tls_connect(uri, key, HTTP2).await?;
             match self.check_certificate(trust_store, chain(&stream)) {
-                Err(TrustError::OnlyKey(_)) if loaded.own.is_some() => (),
+                Err(TrustError::OnlyKey(_)) if loaded.self_signed.is_some() => (),
                 checked => return checked.map(|()| stream).map_err(ConnectError::TrustError),
             }
         }
         self.authenticate_by_key(uri, &loaded).await
     }
 
-    async fn authenticate_by_key(&self, uri: &Uri, loaded: &Loaded) -> Result<Stream, ConnectError> {
+    async fn authenticate_by_key(
+        &self,
+        uri: &Uri,
+        loaded: &LoadedCredentials,
+    ) -> Result<Stream, ConnectError> {
         let unproven = || ConnectError::TrustError(TrustError::Unproven);
         let (own, notary) =
-            loaded.own.as_ref().zip(self.credentials.sources.notary.clone()).ok_or_else(unproven)?;
+            loaded.self_signed.as_ref().zip(self.credentials.sources.notary.clone()).ok_or_else(unproven)?;
         let side = if loaded.name.kind == Kind::Host { Side::HostClient } else { Side::PersonClient };
         let ca = loaded.peer_ca.as_ref().filter(|_| side == Side::PersonClient);
         let mut stream = self.tls_connect(uri, own, if ca.is_some() { BY_CA } else { BY_KEY }).await?;
-        let theirs = match ca {
+        let peer_key = match ca {
             Some(ca) => {
                 self.check_certificate(ca, chain(&stream)).map(|()| None).map_err(ConnectError::TrustError)?
             }
             None => Some(chain(&stream).first().and_then(key_of).ok_or_else(unproven)?)
                 .filter(|key| !self.credentials.pinned.contains(key)),
         };
-        let (at, own, task_notary) =
-            (stream.get_ref().0.peer_addr()?.ip().to_canonical(), Some(own.id), notary.clone());
+        let peer_ip = stream.get_ref().0.peer_addr()?.ip().to_canonical();
+        let own_key = Some(own.id);
+        let task_notary = notary.clone();
         let renewal = loaded.renewal.clone();
         // Spawn the introduction so that it finishes even if the caller times out. The next connection reuses its result.
         let introduced = tokio::spawn(async move {
-            Introduction { notary: &*task_notary, side, own, renewal, theirs, at }
+            Introduction { notary: &*task_notary, side, own_key, renewal, peer_key, peer_ip }
                 .introduce(&mut stream)
                 .await
                 .map(|()| stream)
@@ -155,13 +176,13 @@ impl Connector {
             IntroductionError::Io(error) => ConnectError::Network(error),
             why => ConnectError::Unproven(why.to_string()),
         })?;
-        if let Some(key) = theirs {
-            let owner = notary.book().get(key, at).ok_or_else(unproven)?.verified.owner;
+        if let Some(key) = peer_key {
+            let owner = notary.book().get(key, peer_ip).ok_or_else(unproven)?.verified.owner;
             let host = owner.host().ok_or_else(|| {
                 ConnectError::Unproven(format!("its key is that of {owner}, not of a host"))
             })?;
-            let name = Name { fleet: loaded.name.fleet.clone(), kind: Kind::Host, own: host.to_string() };
-            self.check_wanted(name).map_err(ConnectError::TrustError)?;
+            let name = Name { fleet: loaded.name.fleet.clone(), kind: Kind::Host, id: host.to_string() };
+            self.check_expected_host(name).map_err(ConnectError::TrustError)?;
         }
         Ok(stream)
     }
@@ -172,24 +193,25 @@ impl Connector {
         trust_store: &TrustStore,
         chain: &[CertificateDer<'_>],
     ) -> Result<(), TrustError> {
-        let (key, now) = (chain.first().and_then(key_of).ok_or(TrustError::Missing)?, UnixTime::now());
+        let key = chain.first().and_then(key_of).ok_or(TrustError::Missing)?;
+        let now = UnixTime::now();
         match trust::name(&[], chain, None, "", now) {
             _ if self.credentials.pinned.contains(&key) => Ok(()),
             Err(TrustError::NoUniqueName(names)) if names.is_empty() => Err(TrustError::OnlyKey(key)),
             _ => {
                 let name = trust_store.verify_server(chain, now)?;
                 if let Some((expiry, host)) = chain.iter().filter_map(Expiry::of).min().zip(name.host()) {
-                    self.credentials.note_agent(expiry, host);
+                    self.credentials.record_agent_expiry(expiry, host);
                 }
-                self.check_wanted(name)
+                self.check_expected_host(name)
             }
         }
     }
 
-    fn check_wanted(&self, theirs: Name) -> Result<(), TrustError> {
-        match &self.wanted {
-            Some(wanted) if !theirs.own.eq_ignore_ascii_case(wanted.as_str()) => {
-                Err(TrustError::WrongIdentity { theirs, wanted: wanted.to_string() })
+    fn check_expected_host(&self, peer_name: Name) -> Result<(), TrustError> {
+        match &self.expected_host {
+            Some(wanted) if !peer_name.id.eq_ignore_ascii_case(wanted.as_str()) => {
+                Err(TrustError::WrongIdentity { theirs: peer_name, wanted: wanted.to_string() })
             }
             _ => Ok(()),
         }
@@ -197,22 +219,23 @@ impl Connector {
 
     async fn dial(&self, uri: &Uri) -> io::Result<TcpStream> {
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
-        let mut last = io::Error::new(io::ErrorKind::NotFound, "its name does not resolve to an address");
+        let mut last_error =
+            io::Error::new(io::ErrorKind::NotFound, "its name does not resolve to an address");
         for address in lookup_host((host, uri.port_u16().unwrap_or_default())).await? {
             match self.dial_address(address).await {
                 Ok(stream) => {
                     stream.set_nodelay(true)?;
                     return Ok(stream);
                 }
-                Err(error) => last = error,
+                Err(error) => last_error = error,
             }
         }
-        Err(last)
+        Err(last_error)
     }
 
     async fn dial_address(&self, address: SocketAddr) -> io::Result<TcpStream> {
         let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-        if let Some(from) = self.from {
+        if let Some(from) = self.local_ip {
             socket.bind((from, 0).into())?;
         }
         socket.connect(address).await
@@ -224,8 +247,8 @@ impl Connector {
     }
 
     async fn with_timeout<T>(&self, step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-        timeout(self.within, step).await.map_err(|_| {
-            let text = format!("no connection within {:.1} s", self.within.as_secs_f32());
+        timeout(self.connect_timeout, step).await.map_err(|_| {
+            let text = format!("no connection within {:.1} s", self.connect_timeout.as_secs_f32());
             io::Error::new(io::ErrorKind::TimedOut, text)
         })?
     }

@@ -27,26 +27,26 @@ use crate::{
 /// The extension of the file, next to the key, that holds the last renewal.
 const RENEWAL_EXTENSION: &str = "renewal";
 
-/// The inputs for [`Credentials`]. At least one of `folder` and `own` is required. A host has both while its fleet migrates
-/// between them.
+/// The inputs for [`Credentials`]. At least one of `folder` and `self_signed` is required. A host has both while its
+/// fleet migrates between them.
 #[derive(Clone, Default)]
 pub struct Sources {
     /// A folder with `ca.crt`, `tls.crt` and `tls.key`.
     pub folder: Option<PathBuf>,
     /// A self-signed key.
-    pub own: Option<OwnKey>,
-    /// Proves the ownership of `own`, and verifies the self-signed keys of peers.
+    pub self_signed: Option<SelfSignedKey>,
+    /// Proves the ownership of `self_signed`, and verifies the self-signed keys of peers.
     pub notary: Option<Arc<dyn Notary>>,
 }
 
 /// Settings for a self-signed key.
 #[derive(Debug, Clone)]
-pub struct OwnKey {
+pub struct SelfSignedKey {
     /// The key file. Created if missing.
     pub file: PathBuf,
     /// The key's owner.
     pub name: Name,
-    /// A CA for peers of the other kind: hosts use it to verify people, and people to verify hosts.
+    /// An optional CA file. A host uses it to verify people's certificates, and a person to verify hosts' certificates.
     pub ca: Option<PathBuf>,
 }
 
@@ -85,18 +85,19 @@ pub struct Credentials {
     pub(crate) sources: Arc<Sources>,
     /// Agent keys that the user has pinned.
     pub(crate) pinned: Arc<[KeyId]>,
-    loaded: Arc<RwLock<Arc<Loaded>>>,
+    loaded: Arc<RwLock<Arc<LoadedCredentials>>>,
     expiring_agent: Arc<RwLock<Option<(Expiry, HostId)>>>,
 }
 
 /// A snapshot of the credential files.
-pub(crate) struct Loaded {
+pub(crate) struct LoadedCredentials {
     pub(crate) name: Name,
+    /// The CA-signed key, and the CAs to trust.
     pub(crate) certified: Option<(Key, TrustStore)>,
-    pub(crate) own: Option<Key>,
-    /// The rotation that produced `own`.
+    pub(crate) self_signed: Option<Key>,
+    /// The rotation that produced `self_signed`.
     pub(crate) renewal: Option<Renewal>,
-    /// Loaded from [`OwnKey::ca`].
+    /// Loaded from [`SelfSignedKey::ca`].
     pub(crate) peer_ca: Option<TrustStore>,
     pub(crate) server: Arc<ServerConfig>,
     expiries: Expiries,
@@ -117,8 +118,12 @@ impl Credentials {
     /// # Errors
     /// See [`FilesError`].
     pub fn new(sources: Sources) -> Result<Self, FilesError> {
-        let own = sources.own.as_ref().map(|own| Key::own(&own.file)).transpose()?;
-        let loaded = Arc::new(RwLock::new(Arc::new(sources.load(own)?)));
+        let self_signed = sources
+            .self_signed
+            .as_ref()
+            .map(|self_signed| Key::load_or_generate(&self_signed.file))
+            .transpose()?;
+        let loaded = Arc::new(RwLock::new(Arc::new(sources.load(self_signed)?)));
         Ok(Self {
             sources: Arc::new(sources),
             pinned: Arc::default(),
@@ -129,7 +134,7 @@ impl Credentials {
 
     /// Pins these agent keys, which are then trusted as hosts of the fleet without verification.
     #[must_use]
-    pub fn trusting(self, agents: Vec<KeyId>) -> Self {
+    pub fn with_pinned_keys(self, agents: Vec<KeyId>) -> Self {
         Self { pinned: agents.into(), ..self }
     }
 
@@ -142,7 +147,7 @@ impl Credentials {
             return Ok(false);
         }
         let mut loaded = self.loaded.write().unwrap_or_else(PoisonError::into_inner);
-        *loaded = Arc::new(self.sources.load(loaded.own.clone())?);
+        *loaded = Arc::new(self.sources.load(loaded.self_signed.clone())?);
         Ok(true)
     }
 
@@ -156,7 +161,12 @@ impl Credentials {
     #[must_use]
     pub fn fleets(&self) -> Vec<String> {
         let mut fleets = vec![without_scheme(&self.snapshot().name.fleet).to_owned()];
-        fleets.extend(self.sources.own.iter().map(|own| without_scheme(&own.name.fleet).to_owned()));
+        fleets.extend(
+            self.sources
+                .self_signed
+                .iter()
+                .map(|self_signed| without_scheme(&self_signed.name.fleet).to_owned()),
+        );
         fleets.dedup();
         fleets
     }
@@ -167,13 +177,14 @@ impl Credentials {
         self.snapshot().expiries.near()
     }
 
-    /// Of the agents that were called with these credentials, the one whose certificate expires first, if that is soon.
+    /// The earliest certificate expiry among the agents called with these credentials, and that agent's host. `None`
+    /// if no expiry is within the warning period.
     #[must_use]
     pub fn expiring_agent(&self) -> Option<(Expiry, HostId)> {
         self.expiring_agent.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub(crate) fn note_agent(&self, expiry: Expiry, host: HostId) {
+    pub(crate) fn record_agent_expiry(&self, expiry: Expiry, host: HostId) {
         if expiry.is_near() {
             let mut first = self.expiring_agent.write().unwrap_or_else(PoisonError::into_inner);
             *first = first.take().into_iter().chain([(expiry, host)]).min();
@@ -190,7 +201,7 @@ impl Credentials {
     #[must_use]
     pub fn keys(&self) -> Vec<KeyId> {
         let loaded = self.snapshot();
-        loaded.certified.iter().map(|(key, _)| key).chain(&loaded.own).map(|key| key.id).collect()
+        loaded.certified.iter().map(|(key, _)| key).chain(&loaded.self_signed).map(|key| key.id).collect()
     }
 
     /// Refuses a banned key or host.
@@ -221,7 +232,7 @@ impl Credentials {
     ///
     /// # Errors
     /// See [`TrustError`].
-    pub fn certified(&self, chain: &[Vec<u8>]) -> Result<Name, TrustError> {
+    pub fn verify_client(&self, chain: &[Vec<u8>]) -> Result<Name, TrustError> {
         self.snapshot()
             .verify_client(&chain.iter().map(|der| CertificateDer::from(&der[..])).collect::<Vec<_>>())
     }
@@ -229,19 +240,19 @@ impl Credentials {
     /// The id of the self-signed key.
     #[must_use]
     pub fn own_key(&self) -> Option<KeyId> {
-        self.snapshot().own.as_ref().map(|own| own.id)
+        self.snapshot().self_signed.as_ref().map(|self_signed| self_signed.id)
     }
 
     /// The age of the self-signed key.
     #[must_use]
     pub fn age(&self) -> Option<Duration> {
-        fs::metadata(&self.sources.own.as_ref()?.file).ok()?.modified().ok()?.elapsed().ok()
+        fs::metadata(&self.sources.self_signed.as_ref()?.file).ok()?.modified().ok()?.elapsed().ok()
     }
 
     /// A renewal from the current key to itself, which retires the previous key.
     #[must_use]
     pub fn confirmation(&self) -> Option<Renewal> {
-        self.snapshot().own.as_ref().and_then(|own| Renewal::new(own, own))
+        self.snapshot().self_signed.as_ref().and_then(|self_signed| Renewal::new(self_signed, self_signed))
     }
 
     /// Generates the next key, and switches to it if `announce` returns true. Otherwise the key stays on disk for a retry.
@@ -252,10 +263,12 @@ impl Credentials {
         &self,
         announce: impl FnOnce(Renewal) -> F,
     ) -> Result<bool, FilesError> {
-        let Some(OwnKey { file, .. }) = &self.sources.own else { return Ok(false) };
+        let Some(SelfSignedKey { file, .. }) = &self.sources.self_signed else { return Ok(false) };
         let next_file = file.with_extension("next");
-        let next = Key::own(&next_file)?;
-        let Some(renewal) = self.snapshot().own.as_ref().and_then(|own| Renewal::new(own, &next)) else {
+        let next = Key::load_or_generate(&next_file)?;
+        let Some(renewal) =
+            self.snapshot().self_signed.as_ref().and_then(|self_signed| Renewal::new(self_signed, &next))
+        else {
             return Ok(false);
         };
         let renewal_file = file.with_extension(RENEWAL_EXTENSION);
@@ -279,7 +292,7 @@ impl Credentials {
         self.sources.notary.as_ref().is_some_and(|notary| notary.book().is_tls_only())
     }
 
-    pub(crate) fn snapshot(&self) -> Arc<Loaded> {
+    pub(crate) fn snapshot(&self) -> Arc<LoadedCredentials> {
         self.loaded.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
@@ -294,31 +307,41 @@ impl Sources {
     /// The contents of the externally managed files, for change detection.
     fn file_contents(&self) -> Result<Vec<Vec<u8>>, FilesError> {
         let paths = self.folder.iter().flat_map(|folder| files::in_folder(folder));
-        paths.chain(self.own.iter().filter_map(|own| own.ca.clone())).map(|path| files::read(&path)).collect()
+        paths
+            .chain(self.self_signed.iter().filter_map(|self_signed| self_signed.ca.clone()))
+            .map(|path| files::read(&path))
+            .collect()
     }
 
-    fn load(&self, own: Option<Key>) -> Result<Loaded, FilesError> {
+    fn load(&self, self_signed: Option<Key>) -> Result<LoadedCredentials, FilesError> {
         // Read these first, so that a change during loading triggers another reload.
         let file_contents = self.file_contents()?;
-        let found = self.folder.as_deref().map(files::folder).transpose()?;
-        let (name, certified) = found.map(|(name, key, signed)| (name, (key, signed))).unzip();
-        let name =
-            name.or_else(|| Some(self.own.as_ref()?.name.clone())).expect("sources have a folder or a key");
+        let from_folder = self.folder.as_deref().map(files::load_folder).transpose()?;
+        let (name, certified) =
+            from_folder.map(|(name, key, trust_store)| (name, (key, trust_store))).unzip();
+        let name = name
+            .or_else(|| Some(self.self_signed.as_ref()?.name.clone()))
+            .expect("sources have a folder or a key");
         let peer_ca = self
-            .own
+            .self_signed
             .as_ref()
-            .and_then(|own| Some(files::optional_ca(own.ca.as_ref()?, &own.name.fleet)))
+            .and_then(|self_signed| {
+                Some(files::optional_ca(self_signed.ca.as_ref()?, &self_signed.name.fleet))
+            })
             .transpose()?;
-        let server =
-            handshake::server(certified.as_ref().map(|(key, _)| key), own.as_ref(), self.notary.is_some());
-        let renewal = self.own.as_ref().and_then(|own| {
-            serde_json::from_slice(&fs::read(own.file.with_extension(RENEWAL_EXTENSION)).ok()?).ok()
+        let server = handshake::server(
+            certified.as_ref().map(|(key, _)| key),
+            self_signed.as_ref(),
+            self.notary.is_some(),
+        );
+        let renewal = self.self_signed.as_ref().and_then(|self_signed| {
+            serde_json::from_slice(&fs::read(self_signed.file.with_extension(RENEWAL_EXTENSION)).ok()?).ok()
         });
         let cas = self
             .folder
             .iter()
             .map(|folder| folder.join("ca.crt"))
-            .chain(self.own.iter().filter_map(|own| own.ca.clone()));
+            .chain(self.self_signed.iter().filter_map(|self_signed| self_signed.ca.clone()));
         let expiries = Expiries {
             certificate: certified
                 .iter()
@@ -327,24 +350,33 @@ impl Sources {
                 .min(),
             ca: cas.filter_map(|file| Expiry::of_cas(&files::certificates(&file).ok()?)).min(),
         };
-        Ok(Loaded { name, certified, own, renewal, peer_ca, server, expiries, file_contents })
+        Ok(LoadedCredentials {
+            name,
+            certified,
+            self_signed,
+            renewal,
+            peer_ca,
+            server,
+            expiries,
+            file_contents,
+        })
     }
 }
 
-impl Loaded {
+impl LoadedCredentials {
     fn signing_key(&self) -> Option<&Key> {
-        self.certified.as_ref().map(|(key, _)| key).or(self.own.as_ref())
+        self.certified.as_ref().map(|(key, _)| key).or(self.self_signed.as_ref())
     }
 
     /// Verifies a client's chain against the trusted CAs, and returns its name.
     pub(crate) fn verify_client(&self, chain: &[CertificateDer<'_>]) -> Result<Name, TrustError> {
         let now = UnixTime::now();
-        let found = self.certified.as_ref().map(|(_, signed)| signed.verify_client(chain, now));
-        match (found, &self.peer_ca) {
-            (None | Some(Err(TrustError::UnknownCa)), Some(people)) => {
-                people.verify_client(chain, now)?.of_kind(Kind::Person)
+        let result = self.certified.as_ref().map(|(_, trust_store)| trust_store.verify_client(chain, now));
+        match (result, &self.peer_ca) {
+            (None | Some(Err(TrustError::UnknownCa)), Some(people_ca)) => {
+                people_ca.verify_client(chain, now)?.of_kind(Kind::Person)
             }
-            (found, _) => found.unwrap_or(Err(TrustError::Unproven)),
+            (result, _) => result.unwrap_or(Err(TrustError::Unproven)),
         }
     }
 }

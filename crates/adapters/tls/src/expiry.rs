@@ -10,7 +10,7 @@ use webpki::{ALL_VERIFICATION_ALGS, EndEntityCert, Error, KeyUsage};
 
 /// How long before an expiry the warnings begin.
 pub const WARNING_PERIOD: Duration = Duration::from_secs(30 * 24 * 60 * 60);
-/// The same for a CA, whose replacement needs a new certificate for everyone.
+/// The warning period for a CA. It is longer, because replacing a CA requires reissuing every certificate.
 pub const CA_WARNING_PERIOD: Duration = Duration::from_secs(180 * 24 * 60 * 60);
 
 /// The end of a certificate's validity.
@@ -46,13 +46,13 @@ impl Expiry {
 
     pub(crate) fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
         // webpki exposes `notAfter` only through the `CertExpired` error.
-        let never = UnixTime::since_unix_epoch(Duration::MAX);
+        let far_future = UnixTime::since_unix_epoch(Duration::MAX);
         let parsed = EndEntityCert::try_from(certificate).ok()?;
         match parsed.verify_for_usage(
             ALL_VERIFICATION_ALGS,
             &[],
             &[],
-            never,
+            far_future,
             KeyUsage::client_auth(),
             None,
             None,

@@ -81,17 +81,17 @@ pub fn ca_warning(path: &Path, fleet: &str, after: Duration) -> Result<Option<St
         return Ok(Some("has expired".into()));
     }
     let all = certificates(path)?;
-    let then = UnixTime::since_unix_epoch(Duration::from_secs(UnixTime::now().as_secs()) + after);
-    if trust::anchors(&all, then).is_err() {
+    let deadline = UnixTime::since_unix_epoch(Duration::from_secs(UnixTime::now().as_secs()) + after);
+    if trust::anchors(&all, deadline).is_err() {
         return Ok(Some(format!("expires within {} days", after.as_secs() / (24 * 60 * 60))));
     }
     // An external CA may not name any fleet.
-    let another = |der| {
+    let other_fleet = |der| {
         let ca = webpki::EndEntityCert::try_from(der).ok()?;
-        let named = ca.valid_uri_names().find_map(|name| name.strip_prefix("spiffe://"))?;
-        (!named.eq_ignore_ascii_case(fleet)).then(|| named.to_owned())
+        let ca_fleet = ca.valid_uri_names().find_map(|name| name.strip_prefix("spiffe://"))?;
+        (!ca_fleet.eq_ignore_ascii_case(fleet)).then(|| ca_fleet.to_owned())
     };
-    let others: Option<Vec<_>> = all.iter().map(another).collect();
+    let others: Option<Vec<_>> = all.iter().map(other_fleet).collect();
     Ok(others.map(|others| format!("belongs to the fleet {}, not to {fleet}", others.join(" and "))))
 }
 
@@ -105,15 +105,17 @@ pub fn check_ca(path: &Path) -> Result<(), FilesError> {
 
 /// Loads a credentials directory. A certificate outside its validity period is not an error here: the clock may be wrong,
 /// peers check it anyway, and a renewed one is picked up on reload.
-pub(crate) fn folder(folder: &Path) -> Result<(Name, Key, TrustStore), FilesError> {
+pub(crate) fn load_folder(folder: &Path) -> Result<(Name, Key, TrustStore), FilesError> {
     let [cas, certificate, key] = in_folder(folder);
-    let (anchors, chain, now) = (ca(&cas, "")?.anchors, certificates(&certificate)?, UnixTime::now());
-    let unusable = |distrust| FilesError::malformed(&certificate, format!("cannot be used: {distrust}"));
+    let anchors = ca(&cas, "")?.anchors;
+    let chain = certificates(&certificate)?;
+    let now = UnixTime::now();
+    let unusable = |error| FilesError::malformed(&certificate, format!("cannot be used: {error}"));
     let name = trust::name(&anchors, &chain, None, "", now).map_err(unusable)?;
     let trust_store = TrustStore { anchors, fleet: name.fleet.clone() };
     match trust_store.verify_client(&chain, now) {
         Ok(_) | Err(TrustError::Expired(_) | TrustError::NotYetValid { .. }) => (),
-        Err(distrust) => return Err(unusable(distrust)),
+        Err(error) => return Err(unusable(error)),
     }
     let text = read(&key)?;
     if String::from_utf8_lossy(&text)

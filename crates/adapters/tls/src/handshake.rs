@@ -31,16 +31,21 @@ pub(crate) const BY_KEY: &[u8] = b"deployinator/1";
 /// Like [`BY_KEY`], for a client that verifies agents with a CA.
 pub(crate) const BY_CA: &[u8] = b"deployinator/1+ca";
 
-pub(crate) fn server(certified: Option<&Key>, own: Option<&Key>, introduces: bool) -> Arc<ServerConfig> {
+pub(crate) fn server(
+    certified: Option<&Key>,
+    self_signed: Option<&Key>,
+    allows_introduction: bool,
+) -> Arc<ServerConfig> {
     let provider = aws_lc_rs::default_provider();
     let verifier = Arc::new(SignatureOnlyVerifier { algorithms: provider.signature_verification_algorithms });
-    let [certified, own] = [certified.or(own), own.or(certified)].map(|key| Some(key?.certified.clone()));
+    let [certified, self_signed] =
+        [certified.or(self_signed), self_signed.or(certified)].map(|key| Some(key?.certified.clone()));
     let mut config = ServerConfig::builder_with_provider(provider.into())
         .with_protocol_versions(&[&TLS13])
         .expect("the provider knows TLS 1.3")
         .with_client_cert_verifier(verifier)
-        .with_cert_resolver(Arc::new(CertificateResolver { certified, own }));
-    let protocols = if introduces { &[BY_KEY, BY_CA, HTTP2][..] } else { &[HTTP2] };
+        .with_cert_resolver(Arc::new(CertificateResolver { certified, self_signed }));
+    let protocols = if allows_introduction { &[BY_KEY, BY_CA, HTTP2][..] } else { &[HTTP2] };
     config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
     // Disable session resumption, so that every connection presents its certificate.
     config.send_tls13_tickets = 0;
@@ -70,13 +75,13 @@ pub(crate) fn client(key: Option<&Key>, protocol: &[u8]) -> Arc<ClientConfig> {
 #[derive(Debug)]
 struct CertificateResolver {
     certified: Option<Arc<CertifiedKey>>,
-    own: Option<Arc<CertifiedKey>>,
+    self_signed: Option<Arc<CertifiedKey>>,
 }
 
 impl ResolvesServerCert for CertificateResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let by_key = hello.alpn().is_some_and(|mut offered| offered.any(|protocol| protocol == BY_KEY));
-        if by_key { self.own.clone() } else { self.certified.clone() }
+        if by_key { self.self_signed.clone() } else { self.certified.clone() }
     }
 }
 
@@ -110,10 +115,10 @@ impl ServerCertVerifier for SignatureOnlyVerifier {
     fn verify_tls13_signature(
         &self,
         message: &[u8],
-        own: &CertificateDer<'_>,
+        certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, own, signed, &self.algorithms)
+        verify_tls13_signature(message, certificate, signed, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -151,10 +156,10 @@ impl ClientCertVerifier for SignatureOnlyVerifier {
     fn verify_tls13_signature(
         &self,
         message: &[u8],
-        own: &CertificateDer<'_>,
+        certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, own, signed, &self.algorithms)
+        verify_tls13_signature(message, certificate, signed, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -47,7 +47,7 @@ pub fn audience(fleet: &str, key: Option<KeyId>) -> String {
 }
 
 /// The future returned by [`Notary`] methods.
-pub type Answer<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+pub type NotaryFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// Creates and verifies proofs of identity that need no shared secret.
 pub trait Notary: Send + Sync {
@@ -56,13 +56,15 @@ pub trait Notary: Send + Sync {
     /// Whether this side presents a token as a client, or accepts tokens as a server.
     fn has_tokens(&self) -> bool;
     /// Creates a proof of the local identity.
-    fn prove(&self, binding: Binding) -> Answer<'_, Result<Proof, String>>;
-    /// Whether `key` needs no proof from address `at`. If true, the key is in the book.
-    fn knows(&self, key: KeyId, at: IpAddr) -> Answer<'_, bool> {
-        Box::pin(async move { self.book().get(key, at).is_some() })
+    fn prove(&self, binding: Binding) -> NotaryFuture<'_, Result<Proof, String>>;
+    /// Whether `key` is already trusted for connections from `peer_ip`, so that the peer need not send a proof. If so,
+    /// the key is in the book when this returns.
+    fn knows(&self, key: KeyId, peer_ip: IpAddr) -> NotaryFuture<'_, bool> {
+        Box::pin(async move { self.book().get(key, peer_ip).is_some() })
     }
-    /// Verifies a proof received from `at`, and adds its key to the book.
-    fn verify(&self, proof: Proof, binding: Binding, at: IpAddr) -> Answer<'_, Result<(), String>>;
+    /// Verifies a proof received from `peer_ip`, and adds its key to the book.
+    fn verify(&self, proof: Proof, binding: Binding, peer_ip: IpAddr)
+    -> NotaryFuture<'_, Result<(), String>>;
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -77,8 +79,10 @@ pub(crate) enum IntroductionError {
 
 #[derive(Serialize, Deserialize)]
 struct Hello {
+    /// The sender needs no proof for the peer's key.
     knows: bool,
     nonce: [u8; 32],
+    /// The sender presents a token as a client, or accepts tokens as a server.
     tokens: bool,
 }
 
@@ -95,13 +99,13 @@ pub(crate) struct Introduction<'a> {
     pub(crate) notary: &'a dyn Notary,
     pub(crate) side: Side,
     /// The local self-signed key. `None` if a CA-signed certificate was presented.
-    pub(crate) own: Option<KeyId>,
-    /// The rotation that produced `own`.
+    pub(crate) own_key: Option<KeyId>,
+    /// The rotation that produced `own_key`.
     pub(crate) renewal: Option<Renewal>,
     /// The peer's key. `None` if it is CA-signed or pinned.
-    pub(crate) theirs: Option<KeyId>,
+    pub(crate) peer_key: Option<KeyId>,
     /// The peer's address.
-    pub(crate) at: IpAddr,
+    pub(crate) peer_ip: IpAddr,
 }
 
 impl Introduction<'_> {
@@ -119,12 +123,12 @@ impl Introduction<'_> {
         stream: &mut S,
     ) -> Result<(), IntroductionError> {
         let nonce = rand::random();
-        let wanted = match self.theirs {
-            Some(key) if !self.notary.knows(key, self.at).await => Some(Binding { nonce, key }),
+        let challenge = match self.peer_key {
+            Some(key) if !self.notary.knows(key, self.peer_ip).await => Some(Binding { nonce, key }),
             _ => None,
         };
         let tokens = self.side != Side::HostClient && self.notary.has_tokens();
-        write(stream, &Hello { knows: wanted.is_none(), nonce, tokens }).await?;
+        write(stream, &Hello { knows: challenge.is_none(), nonce, tokens }).await?;
         let hello: Hello = read(stream).await?;
         let is_server = self.side == Side::Server;
         if tokens && !hello.tokens && !is_server {
@@ -135,9 +139,9 @@ impl Introduction<'_> {
         let agent_first = tokens && hello.tokens;
         if is_server == agent_first {
             self.prove(stream, hello).await?;
-            self.verify(stream, wanted).await
+            self.verify(stream, challenge).await
         } else {
-            self.verify(stream, wanted).await?;
+            self.verify(stream, challenge).await?;
             self.prove(stream, hello).await
         }
     }
@@ -150,7 +154,7 @@ impl Introduction<'_> {
         if knows {
             return Ok(());
         }
-        let proof = match self.own {
+        let proof = match self.own_key {
             Some(key) => self.notary.prove(Binding { nonce, key }).await,
             None => Err("it is known by a certificate, not by AWS".into()),
         };
@@ -159,33 +163,33 @@ impl Introduction<'_> {
         verdict.map_err(IntroductionError::Rejected)
     }
 
-    /// Accepts a host's new key based on its renewal, without calling STS. An agent requires that the fleet has confirmed
-    /// the old key.
+    /// Accepts a host's new key based on its renewal, without calling STS. The old key must be known. If this side is
+    /// an agent, the fleet's keyring must also have confirmed the old key.
     fn accept_renewal(&self, renewal: &Renewal, key: KeyId) -> Option<()> {
         let [old, _] = renewal
             .keys()
             .filter(|[old, new]| *new == key && !self.notary.book().has_ban(&Ban::Key(*old)))?;
-        let known = self.notary.book().get(old, self.at)?;
-        let trusts_old_key = self.side == Side::PersonClient || known.confirmed.is_some();
-        known.verified.owner.host().filter(|_| trusts_old_key)?;
-        self.notary.book().note(key, known.verified.owner, None).ok()
+        let old_entry = self.notary.book().get(old, self.peer_ip)?;
+        let trusts_old_key = self.side == Side::PersonClient || old_entry.confirmed.is_some();
+        old_entry.verified.owner.host().filter(|_| trusts_old_key)?;
+        self.notary.book().record(key, old_entry.verified.owner, None).ok()
     }
 
     async fn verify<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         stream: &mut S,
-        wanted: Option<Binding>,
+        challenge: Option<Binding>,
     ) -> Result<(), IntroductionError> {
-        let Some(binding) = wanted else { return Ok(()) };
+        let Some(binding) = challenge else { return Ok(()) };
         let (proof, renewal): (Result<Proof, String>, Option<Renewal>) = read(stream).await?;
         let verdict = match proof {
             _ if renewal.and_then(|renewal| self.accept_renewal(&renewal, binding.key)).is_some() => Ok(()),
-            Ok(proof) => self.notary.verify(proof, binding, self.at).await,
+            Ok(proof) => self.notary.verify(proof, binding, self.peer_ip).await,
             Err(why) => Err(format!("it cannot prove who it is: {why}")),
         };
         // A locally known key may be verified again so that the fleet can confirm it. It stays valid if that fails.
         let verdict =
-            verdict.or_else(|why| self.notary.book().get(binding.key, self.at).map(drop).ok_or(why));
+            verdict.or_else(|why| self.notary.book().get(binding.key, self.peer_ip).map(drop).ok_or(why));
         write(stream, &verdict).await?;
         verdict.map_err(IntroductionError::Unproven)
     }
@@ -200,8 +204,8 @@ async fn write<S: AsyncWrite + Unpin>(stream: &mut S, message: &impl Serialize) 
 
 async fn read<T: DeserializeOwned, S: AsyncRead + Unpin>(stream: &mut S) -> io::Result<T> {
     let length = usize::try_from(stream.read_u32().await?).unwrap_or(usize::MAX);
-    if MAX_MESSAGE_BYTES < length {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, "it says too much at a time"));
+    if length > MAX_MESSAGE_BYTES {
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "the message is too long"));
     }
     let mut text = vec![0; length];
     stream.read_exact(&mut text).await?;

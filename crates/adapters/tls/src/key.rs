@@ -43,19 +43,20 @@ impl Purpose {
     /// Verifies a signature over `text`, and returns the id of the certificate's key.
     #[must_use]
     pub fn signer(self, certificate: &[u8], text: &[u8], signature: &[u8]) -> Option<KeyId> {
-        let (certificate, text) = (CertificateDer::from(certificate), self.prefixed(text));
-        let own = EndEntityCert::try_from(&certificate).ok()?;
+        let certificate = CertificateDer::from(certificate);
+        let text = self.prefixed(text);
+        let parsed = EndEntityCert::try_from(&certificate).ok()?;
         ALL_VERIFICATION_ALGS
             .iter()
-            .find(|algorithm| own.verify_signature(**algorithm, &text, signature).is_ok())?;
+            .find(|algorithm| parsed.verify_signature(**algorithm, &text, signature).is_ok())?;
         key_of(&certificate)
     }
 }
 
 /// The SHA-256 of a certificate's public key.
 pub(crate) fn key_of(certificate: &CertificateDer<'_>) -> Option<KeyId> {
-    let own = EndEntityCert::try_from(certificate).ok()?;
-    Some(KeyId(Sha256::digest(own.subject_public_key_info().as_ref()).into()))
+    let parsed = EndEntityCert::try_from(certificate).ok()?;
+    Some(KeyId(Sha256::digest(parsed.subject_public_key_info().as_ref()).into()))
 }
 
 impl Key {
@@ -71,7 +72,7 @@ impl Key {
     }
 
     /// Loads the key from `path`, generating it if missing. Adds a self-signed certificate, because TLS requires one.
-    pub(crate) fn own(path: &Path) -> Result<Self, FilesError> {
+    pub(crate) fn load_or_generate(path: &Path) -> Result<Self, FilesError> {
         let unusable = |error: &dyn fmt::Display| {
             FilesError::malformed(path, format!("contains no usable key: {error}"))
         };

@@ -30,13 +30,13 @@ mod trust;
 mod wire;
 
 pub use accept::{ClientCertificate, Identity, accept};
-pub use authority::{Address, Authority, AuthorityError, Issued};
-pub use book::{Book, Entry, Excerpt, wall_time};
+pub use authority::{Address, Authority, AuthorityError, IssuedCertificate};
+pub use book::{Book, Entry, KeyringExcerpt, wall_time};
 pub use connect::{ConnectError, Connector, certified_key_at, key_at};
-pub use credentials::{Credentials, OwnKey, Renewal, Sources};
+pub use credentials::{Credentials, Renewal, SelfSignedKey, Sources};
 pub use expiry::{CA_WARNING_PERIOD, Expiries, Expiry, WARNING_PERIOD};
 pub use files::{FilesError, ca_warning, check_ca};
-pub use introduction::{Answer, Binding, Notary, Proof, audience};
+pub use introduction::{Binding, Notary, NotaryFuture, Proof, audience};
 pub use key::Purpose;
 pub use name::{InvalidName, Kind, Name};
 pub use public_key::PublicKey;

@@ -33,38 +33,38 @@ pub struct Name {
     /// The `FLEET` part. Includes `spiffe://` in the URI form.
     pub fleet: String,
     pub kind: Kind,
-    /// The host's or the person's own name.
-    pub own: String,
+    /// The host id or the person's name, such as `h1` or `ann`.
+    pub id: String,
 }
 
 impl Name {
     /// The host id, if this names a host.
     #[must_use]
     pub fn host(&self) -> Option<HostId> {
-        if self.kind == Kind::Host { self.own.parse().ok() } else { None }
+        if self.kind == Kind::Host { self.id.parse().ok() } else { None }
     }
 
     /// Parses a SPIFFE URI. The fleet is everything before the kind, so it may be a path in a shared trust domain.
     pub(crate) fn from_uri(text: &str) -> Option<Self> {
-        let (before, own) = text.strip_prefix("spiffe://")?.rsplit_once('/')?;
+        let (before, id) = text.strip_prefix("spiffe://")?.rsplit_once('/')?;
         Kind::ALL.into_iter().find_map(|kind| {
             let fleet = before.strip_suffix(kind.as_str())?.strip_suffix('/')?;
-            Self::from_parts(&format!("spiffe://{fleet}"), kind, own)
+            Self::from_parts(&format!("spiffe://{fleet}"), kind, id)
         })
     }
 
     /// Parses the DNS form.
     pub(crate) fn from_dns(text: &str) -> Option<Self> {
         Kind::ALL.into_iter().find_map(|kind| {
-            let (own, fleet) = text.split_once(&format!(".{}.", kind.as_str()))?;
-            Self::from_parts(fleet, kind, own)
+            let (id, fleet) = text.split_once(&format!(".{}.", kind.as_str()))?;
+            Self::from_parts(fleet, kind, id)
         })
     }
 
     /// Validates the parts. People's names follow the same rules as host ids.
-    fn from_parts(fleet: &str, kind: Kind, own: &str) -> Option<Self> {
-        let is_valid = !fleet.ends_with('/') && !fleet.is_empty() && own.parse::<HostId>().is_ok();
-        is_valid.then(|| Self { fleet: fleet.to_owned(), kind, own: own.to_owned() })
+    fn from_parts(fleet: &str, kind: Kind, id: &str) -> Option<Self> {
+        let is_valid = !fleet.ends_with('/') && !fleet.is_empty() && id.parse::<HostId>().is_ok();
+        is_valid.then(|| Self { fleet: fleet.to_owned(), kind, id: id.to_owned() })
     }
 }
 
@@ -75,12 +75,12 @@ pub(crate) fn without_scheme(fleet: &str) -> &str {
 
 impl fmt::Display for Name {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { fleet, kind, own } = self;
+        let Self { fleet, kind, id } = self;
         let kind = kind.as_str();
         if fleet.starts_with("spiffe://") {
-            write!(f, "{fleet}/{kind}/{own}")
+            write!(f, "{fleet}/{kind}/{id}")
         } else {
-            write!(f, "{own}.{kind}.{fleet}")
+            write!(f, "{id}.{kind}.{fleet}")
         }
     }
 }
@@ -104,7 +104,7 @@ mod tests {
 
     #[test]
     fn valid_names_round_trip() {
-        for (text, fleet, kind, own) in [
+        for (text, fleet, kind, id) in [
             ("spiffe://prod/host/h1", "spiffe://prod", Kind::Host, "h1"),
             ("spiffe://prod/person/ann", "spiffe://prod", Kind::Person, "ann"),
             (
@@ -117,7 +117,7 @@ mod tests {
             ("ann.smith.person.prod", "prod", Kind::Person, "ann.smith"),
         ] {
             let name: Name = text.parse().unwrap();
-            assert_eq!((name.fleet.as_str(), name.kind, name.own.as_str()), (fleet, kind, own), "{text}");
+            assert_eq!((name.fleet.as_str(), name.kind, name.id.as_str()), (fleet, kind, id), "{text}");
             assert_eq!(name.to_string(), text);
         }
     }

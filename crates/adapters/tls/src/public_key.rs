@@ -30,7 +30,7 @@ impl PublicKey {
     /// # Errors
     /// See [`FilesError`].
     pub fn of_key_file(path: &Path) -> Result<Self, FilesError> {
-        let key = Key::own(path)?;
+        let key = Key::load_or_generate(path)?;
         let public = key.certified.cert.first().and_then(Self::of_der);
         public.ok_or_else(|| FilesError::malformed(path, "is not an ECDSA P-256 key"))
     }

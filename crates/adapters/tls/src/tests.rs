@@ -1,4 +1,4 @@
-mod proven;
+mod self_signed;
 
 use std::{fs, net::SocketAddr, path::Path, time::Duration};
 
@@ -101,12 +101,12 @@ async fn plaintext_fallback_must_be_enabled() {
     // This plaintext server closes the connection on a ClientHello, as an HTTP/2 server does.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let older = tokio::spawn(async move {
+    let plain_server = tokio::spawn(async move {
         loop {
             let (mut stream, _) = listener.accept().await.unwrap();
             let mut first = [0];
-            let silent = tokio::time::timeout(Duration::from_millis(300), stream.read_exact(&mut first));
-            if silent.await.is_err() {
+            let first_read = tokio::time::timeout(Duration::from_millis(300), stream.read_exact(&mut first));
+            if first_read.await.is_err() {
                 stream.write_all(b"plain").await.unwrap();
             }
         }
@@ -116,7 +116,7 @@ async fn plaintext_fallback_must_be_enabled() {
     let (text, wire) = read_greeting(Connector::new(h1.clone()).or_plaintext(true), address).await.unwrap();
     assert_eq!(text, "plain");
     assert!(matches!(wire, Wire::Plain(_)));
-    older.abort();
+    plain_server.abort();
 
     let (address, served) = serve(h1).await;
     let mut plain = TcpStream::connect(address).await.unwrap();
@@ -177,7 +177,7 @@ fn refresh_reloads_only_valid_files() {
     assert!(!h1.refresh().unwrap());
 
     let issued = ca.issue(Kind::Host, &host("h1"), 60, &folder).unwrap();
-    assert!(issued.renewed, "the key stays");
+    assert!(issued.renewed, "reissuing should keep the existing key");
     assert!(h1.refresh().unwrap());
     assert_eq!(h1.expiries(), crate::Expiries::default());
 

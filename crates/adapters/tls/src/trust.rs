@@ -42,7 +42,7 @@ pub enum TrustError {
     /// The certificate does not have exactly one host or person name.
     #[error(
         "its certificate must have one name, spiffe://FLEET/host/NAME or spiffe://FLEET/person/NAME, and has {}",
-        listed(.0)
+        format_names(.0)
     )]
     NoUniqueName(Vec<String>),
     #[error("its certificate is for {theirs}, not for the fleet {ours}")]
@@ -78,7 +78,7 @@ impl TrustError {
     }
 }
 
-fn listed(names: &[String]) -> String {
+fn format_names(names: &[String]) -> String {
     if names.is_empty() { "none".into() } else { names.join(", ") }
 }
 
@@ -166,8 +166,8 @@ pub(crate) fn name(
     let leaf = EndEntityCert::try_from(leaf).map_err(|error| malformed(&error))?;
     let uris = leaf.valid_uri_names().map(|text| (text, Name::from_uri(text)));
     let names: Vec<_> = uris.chain(leaf.valid_dns_names().map(|text| (text, Name::from_dns(text)))).collect();
-    let mut known = names.iter().filter_map(|(_, name)| name.clone());
-    match (known.next(), known.next()) {
+    let mut identities = names.iter().filter_map(|(_, name)| name.clone());
+    match (identities.next(), identities.next()) {
         (Some(name), None) => Ok(name),
         _ => Err(TrustError::NoUniqueName(names.iter().map(|(text, _)| (*text).to_owned()).collect())),
     }
@@ -214,7 +214,8 @@ pub(crate) fn anchors(
     certificates: &[CertificateDer<'static>],
     now: UnixTime,
 ) -> Result<Vec<TrustAnchor<'static>>, String> {
-    let (mut anchors, mut why) = (Vec::new(), "contains no certificate");
+    let mut anchors = Vec::new();
+    let mut why = "contains no certificate";
     for certificate in certificates {
         let leaf = EndEntityCert::try_from(certificate).map_err(|error| unreadable_ca(&error))?;
         match leaf.verify_for_usage(ALL_VERIFICATION_ALGS, &[], &[], now, KeyUsage::client_auth(), None, None)

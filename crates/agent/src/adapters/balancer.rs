@@ -58,18 +58,20 @@ pub(crate) fn target_groups_in(declaration: &str) -> Vec<(String, u16)> {
     declaration.split(", ").filter_map(group).collect()
 }
 
-/// The balancer as it is declared to the fleet: the same text on all hosts behind it. The text is replicated, so it must not change.
+/// Describes the balancer for the host's declaration to the fleet. All hosts behind the same balancer produce the same
+/// text. The text is stored in the replicated state, so its format must not change.
 pub(crate) fn declared(balancer: &BalancerSettings) -> String {
     match balancer {
-        // Each host may have its own proxy, so addresses, timing, commands and even these two kinds may differ.
+        // Each host may have its own proxy, with its own addresses, timing and commands, and one host may use `check`
+        // where another uses `program`. All of them therefore declare the same constant.
         BalancerSettings::Check(_) | BalancerSettings::Program(_) => {
             model::fleet::Declaration::OWN_BALANCER.to_owned()
         }
         BalancerSettings::Local { url, group } => format!("{group} at {url}"),
         BalancerSettings::Aws { groups } => {
-            let named: Vec<String> =
+            let labels: Vec<String> =
                 groups.iter().map(|group| format!("{} at {}", group.arn, group.port)).collect();
-            named.join(", ")
+            labels.join(", ")
         }
     }
 }

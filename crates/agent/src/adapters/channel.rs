@@ -15,13 +15,13 @@ impl Adapters {
         address: &Address,
         configuration: &Configuration,
     ) -> Result<Box<dyn Channel>, AdapterError> {
-        let on_web = |http| {
+        let web_channel = |http| {
             Box::new(WebChannel { address: address.clone(), http, configuration: configuration.clone() })
         };
         match address {
             Address::File(path) => Ok(Box::new(channel::File::new(path))),
-            Address::Http(web) => Ok(on_web(channel::Http::plain(web))),
-            Address::Https(web) => Ok(on_web(channel::Http::tls(web))),
+            Address::Http(web) => Ok(web_channel(channel::Http::plain(web))),
+            Address::Https(web) => Ok(web_channel(channel::Http::tls(web))),
             Address::S3 { .. } => self.aws_for_buckets(config::S3_KEY).await?.channel(address),
         }
     }
@@ -36,8 +36,10 @@ struct WebChannel {
 
 #[ports::async_trait]
 impl Channel for WebChannel {
-    async fn poll(&self, known: Option<&str>) -> Result<Poll, Fault> {
+    async fn poll(&self, known_tag: Option<&str>) -> Result<Poll, Fault> {
         let settings = self.configuration.settings();
-        web::configure(self.http.clone(), &self.address.to_string(), &settings, Vec::new())?.poll(known).await
+        web::configure(self.http.clone(), &self.address.to_string(), &settings, Vec::new())?
+            .poll(known_tag)
+            .await
     }
 }

@@ -15,7 +15,7 @@ pub(super) fn entry_for<'a>(files: &'a [HeaderFile], address: &str) -> Option<&'
 }
 
 /// The headers for a request to this address. The file is read each time, so that a token can be rotated.
-/// Errors name `key` as the origin of `files`.
+/// `key` is the configuration key that lists `files`, for error messages.
 pub(crate) fn headers_for(key: &str, files: &[HeaderFile], address: &str) -> Result<Headers, Fault> {
     let Some(HeaderFile { file, .. }) = entry_for(files, address) else {
         return Ok(Headers::default());

@@ -11,9 +11,9 @@ pub(crate) trait CloudIdentity: Send + Sync {
     /// A proof of this instance's identity, bound to one key and one connection.
     async fn prove(&self, binding: Binding) -> Result<String, String>;
 
-    /// Has the cloud confirm this instance's own identity, and describes it.
+    /// Asks the cloud to confirm this instance's own identity, and describes it.
     async fn check(&self) -> Result<String, String>;
 
-    /// Verifies a proof that came from the address `at`, and returns its owner.
-    async fn verify(&self, proof: &str, binding: Binding, at: IpAddr) -> Result<Owner, String>;
+    /// Verifies a proof that came from `peer_ip`, and returns its owner.
+    async fn verify(&self, proof: &str, binding: Binding, peer_ip: IpAddr) -> Result<Owner, String>;
 }

@@ -66,5 +66,5 @@ pub(crate) async fn resolve_settings(partial: &Partial, limit: Duration) -> Resu
             Err(_) => sleep(RETRY_DELAY).await,
         }
     };
-    partial.with(&instance).map_err(SettingsError::Problems)
+    partial.complete(&instance).map_err(SettingsError::Problems)
 }

@@ -128,13 +128,15 @@ impl Adapters {
         self.aws.as_ref().filter(|_| is_wanted).map(|aws| aws.identity(settings.clone(), inventory.clone()))
     }
 
-    /// Adds warnings about the cloud setup to `found`, so that partial results survive a timeout in the caller.
-    pub(crate) async fn warnings(&self, settings: &Settings, found: &mut Vec<String>) {
+    /// Adds warnings about the cloud setup to `warnings`, so that partial results survive a timeout in the caller.
+    pub(crate) async fn warnings(&self, settings: &Settings, warnings: &mut Vec<String>) {
         if let Some(aws) = &self.aws {
-            aws.warnings(settings, found).await;
+            aws.warnings(settings, warnings).await;
         }
     }
 
+    /// The AWS session. Call this only for a setting that needs AWS: `open` connects if there is any such setting, and
+    /// a configuration reload cannot introduce one if the agent started without AWS.
     fn aws(&self) -> &Aws {
         self.aws.as_ref().expect("`open` connects to AWS for this setting, and no reload adds the first one")
     }

@@ -8,7 +8,7 @@ use ports::{
     Balancer, BalancerGroups, Channel, Fault, Inventory, Lifecycle, SecretSource,
     alarm::AlarmArn,
     channel::Address,
-    origin::{Opened, Resume},
+    origin::{OpenArchive, Resume},
 };
 
 use super::{AdapterError, CloudIdentity, LeaderHealth, instance::MetadataError};
@@ -76,7 +76,7 @@ impl Aws {
         match *self {}
     }
 
-    pub(super) async fn archive(&self, _: &Address, _: Option<&Resume>) -> Result<Opened, Fault> {
+    pub(super) async fn archive(&self, _: &Address, _: Option<&Resume>) -> Result<OpenArchive, Fault> {
         match *self {}
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use ports::{
     Fault, FaultKind, Origin,
     channel::{Address, is_below},
-    origin::{Opened, Resume},
+    origin::{OpenArchive, Resume},
 };
 
 use super::{Adapters, web};
@@ -29,21 +29,25 @@ impl Origins {
         http: channel::Http,
         address: &Address,
         resume: Option<&Resume>,
-    ) -> Result<Opened, Fault> {
-        let (settings, address) = (self.configuration.settings(), address.to_string());
+    ) -> Result<OpenArchive, Fault> {
+        let settings = self.configuration.settings();
+        let address = address.to_string();
         // Services share downloads, so a redirect must be allowed by every service whose `sources` allow this address.
         let sources = settings
             .services
             .iter()
             .filter(|(_, service)| service.sources.iter().any(|prefix| is_below(&address, prefix)))
             .map(|(name, service)| (name.clone(), service.sources.clone()));
-        web::configure(http, &address, &settings, sources.collect())?.open(resume).await.map(Opened::boxed)
+        web::configure(http, &address, &settings, sources.collect())?
+            .open(resume)
+            .await
+            .map(OpenArchive::boxed)
     }
 }
 
 #[ports::async_trait]
 impl Origin for Origins {
-    async fn open(&self, address: &Address, resume: Option<&Resume>) -> Result<Opened, Fault> {
+    async fn open(&self, address: &Address, resume: Option<&Resume>) -> Result<OpenArchive, Fault> {
         let attempted = || format!("read {address}");
         match address {
             Address::Http(web) => self.download(channel::Http::plain(web), address, resume).await,

@@ -12,7 +12,8 @@ use subprocess::{CallQueue, InventoryOptions, Program, ProgramBalancer, ProgramI
 
 use super::Adapters;
 
-/// One queue for each service. It outlives the service's balancers, which are built for each side and after a reload.
+/// One call queue per service. The queues are kept here because a service can have several balancer adapters: one for
+/// each port of a blue-green update, and new ones after a configuration reload.
 pub(super) type CallQueues = Arc<Mutex<BTreeMap<ServiceName, CallQueue>>>;
 
 impl Adapters {
@@ -34,7 +35,7 @@ pub(crate) fn program_inventory(
     port: u16,
 ) -> ProgramInventory {
     ProgramInventory::new(InventoryOptions {
-        program: in_table("inventory".to_owned(), program),
+        program: configured_program("inventory".to_owned(), program),
         poll,
         port,
         host: settings.agent.host.clone(),
@@ -43,19 +44,19 @@ pub(crate) fn program_inventory(
     })
 }
 
-/// Warnings about balancer programs that cannot be started. They are not run, because they may change files.
+/// Warnings about balancer programs that cannot be started. The check does not run them, because they may change files.
 pub(crate) fn balancer_program_warnings(settings: &Settings) -> impl Iterator<Item = String> {
     settings.services.iter().filter_map(|(name, service)| {
         let Some(config::Balancer::Program(program)) = &service.balancer else { return None };
-        let obstacle = balancer_program(name, program).obstacle()?;
-        Some(format!("service {name}: no rollout can start: {obstacle}"))
+        let problem = balancer_program(name, program).start_problem()?;
+        Some(format!("service {name}: no rollout can start: {problem}"))
     })
 }
 
 fn balancer_program(service: &ServiceName, program: &config::Program) -> Program {
-    in_table(format!("service.{service}.balancer"), program)
+    configured_program(format!("service.{service}.balancer"), program)
 }
 
-pub(super) fn in_table(table: String, program: &config::Program) -> Program {
+pub(super) fn configured_program(table: String, program: &config::Program) -> Program {
     Program { command: program.command.clone(), timeout: program.timeout, table }
 }

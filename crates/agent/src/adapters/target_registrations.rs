@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use host::state_file;
 
-/// The file in the service's directory. It is not written if a target's name is enough to register it.
+/// The file name in the service's directory. The file is only written for targets that have a zone or are behind an NLB.
 const FILE: &str = "targets.json";
 
 #[derive(Debug)]
@@ -25,7 +25,8 @@ pub(super) struct Registrations {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 struct Record {
     /// When the targets were deregistered, unless they have been registered since.
-    left: Option<Timestamp>,
+    #[serde(rename = "left")]
+    deregistered_at: Option<Timestamp>,
     targets: Vec<Registration>,
 }
 
@@ -36,7 +37,7 @@ enum Stored {
 }
 
 impl Registrations {
-    /// Loads the record from the service's directory. Without one, targets are registered by name alone.
+    /// Loads the record from the service's directory. If there is none, targets are registered by id and port alone.
     pub(super) fn open(service: &Path) -> Self {
         let file = service.join(FILE);
         let record = state_file::read::<Stored>(&file).unwrap_or_else(|error| {
@@ -48,14 +49,14 @@ impl Registrations {
     }
 
     /// The record in the form that [`aws::TargetGroups`] takes.
-    pub(super) fn before(&self, now: Timestamp) -> SavedState {
-        let Record { left, targets } = self.lock().clone();
-        SavedState { left: left.map(|left| now.since(left)), targets }
+    pub(super) fn saved_state(&self, now: Timestamp) -> SavedState {
+        let Record { deregistered_at, targets } = self.lock().clone();
+        SavedState { deregistered_ago: deregistered_at.map(|time| now.since(time)), targets }
     }
 
     /// Durably records targets that are about to be deregistered. If this fails, they must stay registered.
-    pub(super) fn leave(&self, targets: Vec<Registration>) -> Result<(), Fault> {
-        self.change(|record| {
+    pub(super) fn prepare_leave(&self, targets: Vec<Registration>) -> Result<(), Fault> {
+        self.update(|record| {
             let key = |target: &Registration| (target.group.clone(), target.id.clone(), target.port);
             record.targets.retain(|old| targets.iter().all(|new| key(old) != key(new)));
             record.targets.extend(targets);
@@ -63,17 +64,19 @@ impl Registrations {
     }
 
     /// Records the time of deregistration. An earlier time is kept, because a restarted agent deregisters again.
-    pub(super) fn left(&self, now: Timestamp) -> Result<(), Fault> {
-        self.change(|record| record.left = record.left.or((!record.targets.is_empty()).then_some(now)))
+    pub(super) fn mark_deregistered(&self, now: Timestamp) -> Result<(), Fault> {
+        self.update(|record| {
+            record.deregistered_at = record.deregistered_at.or((!record.targets.is_empty()).then_some(now));
+        })
     }
 
     /// Durably records that the targets are about to be registered, which ends their drains. If this fails, they must not be
     /// registered.
-    pub(super) fn join(&self) -> Result<(), Fault> {
-        self.change(|record| record.left = None)
+    pub(super) fn prepare_join(&self) -> Result<(), Fault> {
+        self.update(|record| record.deregistered_at = None)
     }
 
-    fn change(&self, change: impl FnOnce(&mut Record)) -> Result<(), Fault> {
+    fn update(&self, change: impl FnOnce(&mut Record)) -> Result<(), Fault> {
         let mut record = self.lock();
         let mut next = record.clone();
         change(&mut next);
@@ -108,34 +111,34 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let first = Registrations::open(dir.path());
         for (port, zone) in [(80, "a"), (81, "all"), (80, "all")] {
-            first.leave(vec![target(port, zone)]).unwrap();
+            first.prepare_leave(vec![target(port, zone)]).unwrap();
         }
         assert_eq!(
-            Registrations::open(dir.path()).before(Timestamp(900)).left,
+            Registrations::open(dir.path()).saved_state(Timestamp(900)).deregistered_ago,
             None,
             "it may still be registered"
         );
-        first.left(Timestamp(1_000)).unwrap();
+        first.mark_deregistered(Timestamp(1_000)).unwrap();
         let second = Registrations::open(dir.path());
-        second.left(Timestamp(9_000)).unwrap();
-        let SavedState { left, targets } = second.before(Timestamp(61_000));
-        assert_eq!(left, Some(Duration::from_secs(60)), "the first deregistration counts");
+        second.mark_deregistered(Timestamp(9_000)).unwrap();
+        let SavedState { deregistered_ago, targets } = second.saved_state(Timestamp(61_000));
+        assert_eq!(deregistered_ago, Some(Duration::from_secs(60)), "the first deregistration counts");
         assert_eq!(targets, [target(81, "all"), target(80, "all")]);
-        second.join().unwrap();
-        let third = Registrations::open(dir.path()).before(Timestamp(62_000));
-        assert_eq!((third.left, third.targets.len()), (None, 2));
+        second.prepare_join().unwrap();
+        let third = Registrations::open(dir.path()).saved_state(Timestamp(62_000));
+        assert_eq!((third.deregistered_ago, third.targets.len()), (None, 2));
     }
 
     #[test]
     fn file_is_written_lazily_and_ignored_if_torn() {
         let dir = tempfile::tempdir().unwrap();
         let registrations = Registrations::open(dir.path());
-        registrations.leave(vec![]).unwrap();
-        registrations.left(Timestamp(1)).unwrap();
-        registrations.join().unwrap();
+        registrations.prepare_leave(vec![]).unwrap();
+        registrations.mark_deregistered(Timestamp(1)).unwrap();
+        registrations.prepare_join().unwrap();
         assert!(!dir.path().join(FILE).exists());
         std::fs::write(dir.path().join(FILE), r#"{"version":"v1","le"#).unwrap();
-        assert_eq!(Registrations::open(dir.path()).before(Timestamp(1)), SavedState::default());
+        assert_eq!(Registrations::open(dir.path()).saved_state(Timestamp(1)), SavedState::default());
     }
 
     #[test]
@@ -143,7 +146,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let text = r#"{"version":"v1","left":5,"targets":[{"group":"arn:web","id":"10.0.0.1","port":80,"zone":"all","quic_server_id":null}]}"#;
         std::fs::write(dir.path().join(FILE), text).unwrap();
-        let record = Registrations::open(dir.path()).before(Timestamp(5));
-        assert_eq!(record, SavedState { left: Some(Duration::ZERO), targets: vec![target(80, "all")] });
+        let record = Registrations::open(dir.path()).saved_state(Timestamp(5));
+        assert_eq!(
+            record,
+            SavedState { deregistered_ago: Some(Duration::ZERO), targets: vec![target(80, "all")] }
+        );
     }
 }

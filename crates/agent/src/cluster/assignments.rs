@@ -41,8 +41,9 @@ async fn from_replica(link: &Link, sender: &watch::Sender<Arc<Assignment>>) {
     while link.is_member() {
         let assignment = state.borrow_and_update().assignment(link.host());
         publish(link, sender, assignment);
-        // Save the current members: a removed node is not notified, and the members it first knew may be gone by then.
-        link.peers().are(link.group().into_iter().collect());
+        // Save the current members for use if this node is removed from the cluster. It would not be notified, and the
+        // members that it knew at startup may be gone by then.
+        link.peers().set_members(link.member_addresses().into_iter().collect());
         tokio::select! {
             changed = state.changed() => if changed.is_err() { return },
             () = clock::tick(MEMBERSHIP_CHECK_INTERVAL) => (),
@@ -55,8 +56,8 @@ async fn from_members(link: &Link, sender: &watch::Sender<Arc<Assignment>>) {
     let mut retries = 0;
     while !link.is_member() && !sender.is_closed() {
         let mut has_followed = false;
-        let round = link.round(link.peers().follow_order(link.host()));
-        for address in round.into_iter().filter(|address| *address != link.me()) {
+        let round = link.round_addresses(link.peers().follow_order(link.host()));
+        for address in round.into_iter().filter(|address| *address != link.own_address()) {
             // Non-members are untrusted, so try them only after all members have failed in a row.
             if has_followed && !link.peers().members().contains(&address) {
                 break;
@@ -106,13 +107,14 @@ async fn open(link: &Link, address: SocketAddr) -> Option<(FollowResponse, Strea
         cluster: link.cluster().to_string(),
         host: link.host().to_string(),
     };
-    let answer = timeout(STREAM_TIMEOUT, link.client(address).follow(request)).await.ok()?;
-    let mut stream = answer.inspect_err(|refusal| link.learn(refusal)).ok()?.into_inner();
+    let response = timeout(STREAM_TIMEOUT, link.client(address).follow(request)).await.ok()?;
+    let mut stream = response.inspect_err(|refusal| link.apply_peer_hints(refusal)).ok()?.into_inner();
     Some((next(&mut stream).await?, stream))
 }
 
-/// In a large fleet, waits until this host's preferred member relays, and returns its stream. Without this, hosts would
-/// pile up on the members that they joined through or that restarted first, and would stay on one that became leader.
+/// In a large fleet, waits until this host's preferred member is able to relay, and returns a stream from that member.
+/// This rebalances the relays. Otherwise hosts would pile up on the members that they joined through or that restarted
+/// first, and would keep following a member that has become the leader.
 async fn preferred_stream(
     link: &Link,
     followed: SocketAddr,
@@ -129,8 +131,8 @@ async fn preferred_stream(
     }
 }
 
-/// This host's preferred relay. If the host follows the leader, also a random other member, as the preferred one may be
-/// gone.
+/// The members to try instead of `followed`: this host's preferred relay and, if `followed` is the leader, one other
+/// member chosen at random, in case the preferred relay is down.
 fn preferred_members(link: &Link, followed: SocketAddr) -> Vec<SocketAddr> {
     let Some(leader) = link.relay().and(link.leader()) else { return Vec::new() };
     let preferred = link.peers().relay_for(link.host(), leader).filter(|preferred| *preferred != followed);
@@ -165,7 +167,7 @@ fn handle_response(
 ) {
     let FollowResponse { assignment, members, member_hosts, relays, is_large } = response;
     let members: BTreeSet<SocketAddr> = members.iter().filter_map(|member| member.parse().ok()).collect();
-    link.peers().are(members);
+    link.peers().set_members(members);
     link.set_reported_members(member_hosts);
     link.set_relay(relays.then_some(address));
     link.set_large(is_large);
@@ -182,13 +184,16 @@ fn handle_response(
 /// Publishes `assignment` unless a newer revision was already seen: members can lag behind each other.
 fn publish(link: &Link, sender: &watch::Sender<Arc<Assignment>>, assignment: Assignment) {
     // If another host has taken over this name, this host is unknown to the fleet and gets an empty assignment.
-    let mine = link.is_mine(assignment.state.as_deref());
-    let assignment =
-        if mine { assignment } else { Assignment { revision: assignment.revision, ..Assignment::default() } };
-    sender.send_if_modified(|known| {
-        let newer = known.revision <= assignment.revision && **known != assignment;
+    let is_own = link.is_own_state(assignment.state.as_deref());
+    let assignment = if is_own {
+        assignment
+    } else {
+        Assignment { revision: assignment.revision, ..Assignment::default() }
+    };
+    sender.send_if_modified(|current| {
+        let newer = current.revision <= assignment.revision && **current != assignment;
         if newer {
-            *known = Arc::new(assignment);
+            *current = Arc::new(assignment);
         }
         newer
     });

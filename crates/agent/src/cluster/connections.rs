@@ -15,11 +15,12 @@ use tls::Connector;
 use tonic::transport::{Channel, Endpoint};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// The round trips that a TLS connection may need: TCP and TLS for certificates, both again for keys, and an
-/// introduction. Each is allowed the plaintext connect timeout.
+/// The maximum number of round trips to set up a TLS connection: the TCP and TLS handshakes with CA certificates, both
+/// again when falling back to self-signed keys, and the exchange of identity proofs. The total timeout is this many
+/// times the plaintext connect timeout.
 const TLS_ROUND_TRIPS: u32 = 5;
-/// Both the keepalive interval and its timeout. Slightly longer than the heartbeat of an assignment stream, so those
-/// need no pings.
+/// Both the keepalive interval and its timeout. Slightly longer than the heartbeat interval of an assignment stream, so
+/// a connection that carries such a stream needs no pings.
 const KEEPALIVE: Duration = Duration::from_millis(2200);
 /// Connections unused for this long are closed. In a large fleet, each agent talks to all others while the cluster
 /// forms, and to very few afterwards.
@@ -34,8 +35,8 @@ const BULK_WINDOW_BYTES: u32 = 512 << 10;
 /// The keepalive timeout of a transfer. It is long, because a ping response may be queued behind a full window of data.
 const BULK_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Size of the HPACK table that the peer may use. Each response has a new date header, which would fill the default 4
-/// kB, and the leader keeps about twice that per host.
+/// Size of the HPACK table that the peer may use. Each response has a new date header, so the default table of 4 kB
+/// would fill up, and cost the leader about 8 kB of memory per host.
 const HEADER_TABLE_BYTES: u32 = 256;
 
 /// The connection pool. Clones share it.
@@ -49,34 +50,36 @@ pub(crate) struct Connections {
 
 impl Default for Connections {
     fn default() -> Self {
-        Self::of(IpAddr::V4(Ipv4Addr::UNSPECIFIED), None)
+        Self::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), None)
     }
 }
 
 impl Connections {
     /// The pool of an agent that listens on `listen`. Uses plaintext if `tls` is `None`.
-    pub(crate) fn of(listen: IpAddr, tls: Option<Connector>) -> Self {
+    pub(crate) fn new(listen: IpAddr, tls: Option<Connector>) -> Self {
         Self { listen, tls, open: Arc::default() }
     }
 
     /// The pooled connection to an agent. It connects on first use and reconnects after a failure.
-    pub(crate) fn to(&self, address: SocketAddr) -> Channel {
+    pub(crate) fn get(&self, address: SocketAddr) -> Channel {
         let now = Instant::now();
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         // Existing clones of an evicted channel keep working.
-        open.retain(|other, (_, used)| *other == address || now.duration_since(*used) < IDLE_TIMEOUT);
-        let (channel, used) =
+        open.retain(|other, (_, last_used)| {
+            *other == address || now.duration_since(*last_used) < IDLE_TIMEOUT
+        });
+        let (channel, last_used) =
             open.entry(address).or_insert_with(|| (self.connect(address, None, with_defaults), now));
-        *used = now;
+        *last_used = now;
         channel.clone()
     }
 
-    /// Closes idle connections. [`Self::to`] does that too; this is for an agent that makes no calls.
+    /// Closes idle connections. [`Self::get`] does that too; this is for an agent that makes no calls.
     pub(crate) fn close_idle(&self) {
         self.open
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
-            .retain(|_, (_, used)| used.elapsed() < IDLE_TIMEOUT);
+            .retain(|_, (_, last_used)| last_used.elapsed() < IDLE_TIMEOUT);
     }
 
     /// Closes all pooled connections except the one to `address`.
@@ -85,7 +88,7 @@ impl Connections {
     }
 
     /// A dedicated connection for one stream, which buffers little for a slow reader.
-    pub(crate) fn alone(&self, address: SocketAddr) -> Channel {
+    pub(crate) fn dedicated(&self, address: SocketAddr) -> Channel {
         self.connect(address, None, |endpoint| {
             with_defaults(endpoint).initial_stream_window_size(WINDOW_BYTES)
         })
@@ -101,9 +104,10 @@ impl Connections {
         })
     }
 
-    /// A dedicated connection that is certain to reach `host`: over TLS without a fallback, or else on loopback.
+    /// A dedicated connection that is certain to reach `host`: over TLS without a plaintext fallback, or on loopback.
+    /// Returns `None` if neither is possible.
     pub(crate) fn verified(&self, address: SocketAddr, host: HostId) -> Option<Channel> {
-        let strict = Self::of(self.listen, self.tls.clone().map(|tls| tls.or_plaintext(false)));
+        let strict = Self::new(self.listen, self.tls.clone().map(|tls| tls.or_plaintext(false)));
         (self.tls.is_some() || address.ip().is_loopback())
             .then(|| strict.connect(address, Some(host), with_defaults))
     }
@@ -121,7 +125,7 @@ impl Connections {
         let endpoint = configure(endpoint);
         let Some(tls) = &self.tls else { return endpoint.local_address(from).connect_lazy() };
         let timeout = endpoint.get_connect_timeout().unwrap_or(CONNECT_TIMEOUT);
-        let connector = tls.clone().from(from).to_host(host).within(timeout);
+        let connector = tls.clone().local_ip(from).to_host(host).connect_timeout(timeout);
         endpoint.connect_timeout(timeout * TLS_ROUND_TRIPS).connect_with_connector_lazy(connector)
     }
 }
@@ -153,7 +157,7 @@ mod tests {
     #[tokio::test]
     async fn a_small_header_table_is_advertised() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut client = AgentClient::new(Connections::default().to(listener.local_addr().unwrap()));
+        let mut client = AgentClient::new(Connections::default().get(listener.local_addr().unwrap()));
         tokio::spawn(async move { client.sight(SightRequest::default()).await });
         let (mut stream, _) = listener.accept().await.unwrap();
         // RFC 9113: a 24-byte preface, a 9-byte frame header, and 6 bytes per setting. The table size is setting 1.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use model::{
     Revision,
-    fleet::{Act, Command, Declaration, Enrolment, Fleet, SUPPORTED_LEVEL},
+    fleet::{Command, Declaration, Enrolment, Fleet, Mutation, SUPPORTED_LEVEL},
     time::WallTime,
 };
 
@@ -21,20 +21,20 @@ pub(crate) fn fleet_behind(balancer: &str) -> Fleet {
         declines_jobs: false,
         backs_up: false,
     };
-    let act = Act::Enrol(Enrolment {
+    let mutation = Mutation::Enrol(Enrolment {
         host: "h1".parse().unwrap(),
         state: "1".into(),
         address: "10.0.0.1:7400".parse().unwrap(),
         zone: None,
         declares: BTreeMap::from([("web".parse().unwrap(), declaration)]),
         level: SUPPORTED_LEVEL,
-        obeyed: None,
+        ledger_incarnation: None,
         migrated: BTreeMap::new(),
         migrated_before: BTreeMap::new(),
         holdings: BTreeMap::new(),
         system: None,
     });
     let mut fleet = Fleet::default();
-    fleet.apply(Revision(1), &Command { proposer: "p".into(), sequence: 1, at: WallTime(0), act });
+    fleet.apply(Revision(1), &Command { proposer: "p".into(), sequence: 1, at: WallTime(0), mutation });
     fleet
 }

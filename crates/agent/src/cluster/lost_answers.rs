@@ -6,12 +6,12 @@ use tls::ConnectError;
 use tonic::{Code, Status};
 
 /// Metadata key of an error for a proposal that was accepted but is not known to be committed.
-pub(crate) const TAKEN_KEY: &str = "deployinator-taken";
+pub(crate) const ACCEPTED_KEY: &str = "deployinator-taken";
 
 /// Whether the request may have taken effect despite `status`. It has not if the agent rejected it or no connection was
 /// made.
-pub(crate) fn may_be_taken(status: &Status) -> bool {
-    if status.metadata().contains_key(TAKEN_KEY) {
+pub(crate) fn may_be_accepted(status: &Status) -> bool {
+    if status.metadata().contains_key(ACCEPTED_KEY) {
         return true;
     }
     let rejected = matches!(
@@ -54,19 +54,19 @@ mod tests {
 
     #[test]
     fn only_undecided_proposal_may_have_been_applied() {
-        assert!(!may_be_taken(&Status::failed_precondition("this agent does not lead")));
-        assert!(!may_be_taken(&Status::unavailable("this agent is in no cluster yet")));
+        assert!(!may_be_accepted(&Status::failed_precondition("this agent does not lead")));
+        assert!(!may_be_accepted(&Status::unavailable("this agent is in no cluster yet")));
         let mut undecided = Status::failed_precondition("not seen committed");
-        undecided.metadata_mut().insert(TAKEN_KEY, "1".parse().unwrap());
-        assert!(may_be_taken(&undecided));
+        undecided.metadata_mut().insert(ACCEPTED_KEY, "1".parse().unwrap());
+        assert!(may_be_accepted(&undecided));
     }
 
     #[test]
     fn request_may_be_applied_unless_connect_failed() {
         let status_of = |kind: io::ErrorKind| Status::from_error(Box::new(io::Error::from(kind)));
-        assert!(!may_be_taken(&status_of(io::ErrorKind::ConnectionRefused)));
-        assert!(!may_be_taken(&Status::from_error(Box::new(ConnectError::Plaintext))));
-        assert!(may_be_taken(&status_of(io::ErrorKind::ConnectionReset)));
-        assert!(may_be_taken(&Status::deadline_exceeded("no answer in time")));
+        assert!(!may_be_accepted(&status_of(io::ErrorKind::ConnectionRefused)));
+        assert!(!may_be_accepted(&Status::from_error(Box::new(ConnectError::Plaintext))));
+        assert!(may_be_accepted(&status_of(io::ErrorKind::ConnectionReset)));
+        assert!(may_be_accepted(&Status::deadline_exceeded("no answer in time")));
     }
 }

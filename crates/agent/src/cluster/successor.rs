@@ -25,16 +25,16 @@ pub(crate) type SuccessorHandler = Arc<dyn Fn(Successor) + Send + Sync>;
 
 impl Successor {
     /// Reads the successor from a refusal's metadata.
-    pub(crate) fn of(refusal: &Status) -> Option<Self> {
+    pub(crate) fn from_status(refusal: &Status) -> Option<Self> {
         let json = refusal.metadata().get(SUCCESSOR_KEY)?;
         let succession = serde_json::from_slice(json.as_bytes()).ok()?;
-        let members = refusal.metadata().get(MEMBERS_KEY).and_then(|named| named.to_str().ok());
-        let members = members.into_iter().flat_map(|named| named.split(','));
+        let members = refusal.metadata().get(MEMBERS_KEY).and_then(|list| list.to_str().ok());
+        let members = members.into_iter().flat_map(|list| list.split(','));
         Some(Self { succession, members: members.filter_map(|address| address.parse().ok()).collect() })
     }
 
     /// Writes the successor into a refusal's metadata.
-    pub(crate) fn mark(&self, refusal: &mut Status) {
+    pub(crate) fn attach_to(&self, refusal: &mut Status) {
         let members = self.members.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
         let json = serde_json::to_string(&self.succession).ok();
         let json = json.and_then(|json| AsciiMetadataValue::try_from(json).ok());

@@ -82,16 +82,19 @@ pub(crate) async fn two_nodes(dir: &Path) -> (Link, Arc<AtomicBool>) {
         [&first, &second].map(|node| node.status().borrow().node.clone()).into_iter().collect();
     first.bootstrap(names.into_iter().zip([first_address, second_address]).collect()).await.unwrap();
     // Until the follower has answered, the leader does not know whether it is an active member.
-    let has_quorum = |now: &raft::RaftStatus| now.role == Role::Leader && now.quorum_contact.is_some();
-    let leads = async { first.status().wait_for(has_quorum).await.map(drop) };
-    timeout(TEST_TIMEOUT, leads).await.expect("the first node did not become leader").unwrap();
+    let has_quorum =
+        |status: &raft::RaftStatus| status.role == Role::Leader && status.quorum_contact.is_some();
+    let elected = async { first.status().wait_for(has_quorum).await.map(drop) };
+    timeout(TEST_TIMEOUT, elected).await.expect("the first node did not become leader").unwrap();
     // Keeps the follower alive while the link is in use.
-    tokio::spawn(async move { second.status().wait_for(|now| now.role == Role::Stopped).await.map(drop) });
+    tokio::spawn(
+        async move { second.status().wait_for(|status| status.role == Role::Stopped).await.map(drop) },
+    );
     let host = "h1".parse().unwrap();
     let cluster = "blue".parse().unwrap();
     let peers = Peers::open(dir.join("peers.json"));
     let deps = LinkDeps {
-        me: first_address,
+        own_address: first_address,
         peers,
         connections: Connections::default(),
         on_successor: Arc::new(drop),

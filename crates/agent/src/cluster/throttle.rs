@@ -16,9 +16,9 @@ pub(crate) struct Throttle(Option<Instant>);
 
 impl Throttle {
     /// Call this when a scan of `fleet` has just finished.
-    pub(crate) fn of(fleet: &Fleet) -> Self {
+    pub(crate) fn after_scan(fleet: &Fleet) -> Self {
         let hundreds = u32::try_from(fleet.present().count() / 100).unwrap_or(u32::MAX);
-        Self((0 < hundreds).then(|| Instant::now() + PAUSE_PER_100_HOSTS * hundreds))
+        Self((hundreds > 0).then(|| Instant::now() + PAUSE_PER_100_HOSTS * hundreds))
     }
 
     pub(crate) async fn wait(self) {

@@ -33,7 +33,7 @@ pub(crate) struct Configuration(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     path: PathBuf,
-    started: Arc<Version>,
+    at_startup: Arc<Version>,
     loaded: watch::Sender<Arc<Version>>,
     disk: Mutex<Disk>,
 }
@@ -51,12 +51,12 @@ impl Configuration {
     /// `settings` must come from the files at `path`.
     pub(crate) fn new(path: &Path, settings: Settings) -> Self {
         let files = Files::read(path);
-        let started = Arc::new(Version { settings: Arc::new(settings), keys: files.keys() });
-        let disk = Mutex::new(Disk { files, valid: started.clone(), problem: None });
+        let at_startup = Arc::new(Version { settings: Arc::new(settings), keys: files.keys() });
+        let disk = Mutex::new(Disk { files, valid: at_startup.clone(), problem: None });
         Self(Arc::new(Inner {
             path: path.to_owned(),
-            loaded: watch::Sender::new(started.clone()),
-            started,
+            loaded: watch::Sender::new(at_startup.clone()),
+            at_startup,
             disk,
         }))
     }
@@ -96,8 +96,8 @@ impl Configuration {
     }
 
     fn parse(&self, files: &Files) -> Result<Version, String> {
-        let started = &*self.0.started.settings;
-        let config::Agent { host, advertise, zone, .. } = started.agent.clone();
+        let at_startup = &*self.0.at_startup.settings;
+        let config::Agent { host, advertise, zone, .. } = at_startup.agent.clone();
         let new = files.settings(&Instance { host, address: advertise.ip(), zone }).map_err(|problems| {
             // Report only the location: the problem's text may quote a value, and every viewer can read `status`.
             let location = problems.first().map(|it| match (&it.line, it.key.as_str()) {
@@ -111,11 +111,11 @@ impl Configuration {
             return Err(format!("cannot be used: {}", refusal.to_string().replace('\n', "; ")));
         }
         if let Some(key) =
-            features::key_needing_aws(&new).filter(|_| features::key_needing_aws(started).is_none())
+            features::key_needing_aws(&new).filter(|_| features::key_needing_aws(at_startup).is_none())
         {
             return Err(format!("uses AWS for the first time ({key}), which needs a restart of the agent"));
         }
-        let inventory = match (&started.inventory, new.inventory) {
+        let inventory = match (&at_startup.inventory, new.inventory) {
             (Inventory::Static { .. }, hosts @ Inventory::Static { .. }) => hosts,
             (inventory, _) => inventory.clone(),
         };
@@ -126,7 +126,7 @@ impl Configuration {
             alarms: new.alarms,
             services: new.services,
             inventory,
-            ..started.clone()
+            ..at_startup.clone()
         };
         Ok(Version { settings: Arc::new(settings), keys: files.keys() })
     }
@@ -142,16 +142,18 @@ impl Configuration {
         }
     }
 
-    /// Describes how the files differ from the settings in use, except for the tables of running services.
+    /// Describes how the files differ from the settings in use. Reports added and removed services, but not changes
+    /// within an existing `[service.NAME]` table.
     pub(crate) fn notices(&self) -> Vec<String> {
         let (disk, problem) = self.on_disk();
         let loaded = self.0.loaded.borrow().clone();
         let restart: Vec<&str> =
-            changed(&self.0.started.keys, &disk.keys).filter(|key| !is_reloadable(key)).collect();
+            changed(&self.0.at_startup.keys, &disk.keys).filter(|key| !is_reloadable(key)).collect();
         let keys = changed(&loaded.keys, &disk.keys)
             .filter(|key| is_reloadable(key) && !key.starts_with("service."));
         let mut reload: Vec<String> = keys.map(str::to_owned).collect();
-        let (old, new) = (&loaded.settings.services, &disk.settings.services);
+        let old = &loaded.settings.services;
+        let new = &disk.settings.services;
         let services =
             old.keys().chain(new.keys()).filter(|name| old.contains_key(*name) != new.contains_key(*name));
         reload.extend(services.map(|name| format!("service.{name}")));
@@ -179,7 +181,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (host, _services) = config::EXAMPLE.split_once("[service.").unwrap();
         std::fs::write(dir.path().join("1.toml"), host).unwrap();
-        let Ok(config::Loaded::Whole(settings)) = config::load(dir.path()) else { panic!("invalid") };
+        let Ok(config::Loaded::Complete(settings)) = config::load(dir.path()) else { panic!("invalid") };
         let configuration = Configuration::new(dir.path(), *settings);
         let more = "metrics.listen = '127.0.0.1:7401'\nnotify.team = { url_file = '/url', format = 'slack' }";
         std::fs::write(dir.path().join("2.toml"), more).unwrap();

@@ -13,7 +13,8 @@ pub(crate) enum Scope {
     Agent,
     /// Settings that only the next process sees.
     Launch,
-    /// Health checks. The running process could fail a different probe.
+    /// Health checks. They are not changed while the service runs normally, because the old process could fail the
+    /// new probe.
     Checks,
     /// The address and balancer. The running process must be deregistered with the old values.
     Placement,
@@ -31,12 +32,13 @@ impl Scope {
         }
     }
 
-    /// The scope that may change now, or `None` in the middle of a step. `starts` means that the process is about to start.
-    pub(crate) fn at(ledger: &Ledger, starts: bool) -> Option<Self> {
+    /// The widest scope that may change now, or `None` in the middle of a rollout step. `is_starting` is set if the
+    /// service's process is about to start.
+    pub(crate) fn allowed_now(ledger: &Ledger, is_starting: bool) -> Option<Self> {
         match &ledger.change {
             _ if ledger.is_idle() => Some(Self::Placement),
             None => Some(Self::Launch),
-            Some(change) if !starts => change.is_stuck().then_some(Self::Checks),
+            Some(change) if !is_starting => change.is_stuck().then_some(Self::Checks),
             Some(change)
                 if change.order.replaces() && change.batches.is_none() && ledger.other().is_none() =>
             {
@@ -49,18 +51,19 @@ impl Scope {
 
 /// The state of a service, as far as it decides which settings may change.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Situation<'a> {
+pub(crate) struct UpdateContext<'a> {
     pub(crate) scope: Scope,
     /// The keys with which the running process was started.
-    pub(crate) started: &'a Keys,
+    pub(crate) started_with: &'a Keys,
     /// Whether the wanted balancer settings come from a reload, rather than only from the files on disk.
     pub(crate) is_balancer_reloaded: bool,
 }
 
-/// Whether the balancer may change while the process runs. A wrong check port or command blocks every rollout, so the
-/// fix must apply without a rollout. Other balancer kinds hold a registration that only a drain removes.
-fn is_adjustment(old: &config::Service, new: Option<&Balancer>, scope: Scope) -> bool {
-    // With `beside`, the old release may still drain between changes.
+/// Whether the balancer settings may change while the process runs. The kinds `check` and `program` allow this, because
+/// a wrong check port or command blocks every rollout, so the fix must apply without one. Other balancer kinds hold a
+/// registration that only a drain removes.
+fn can_change_balancer_live(old: &config::Service, new: Option<&Balancer>, scope: Scope) -> bool {
+    // Never switch kinds with `beside` (blue-green), where the old release may still be draining after its change.
     let may_switch = scope == Scope::Launch && old.beside.is_none();
     match (old.balancer.as_ref(), new) {
         (Some(Balancer::Check(_)), Some(Balancer::Check(_)))
@@ -84,11 +87,11 @@ pub(crate) struct Table {
 
 impl Table {
     pub(crate) fn of(version: &Version, name: &ServiceName) -> Option<Self> {
-        let start = format!("service.{name}.");
+        let prefix = format!("service.{name}.");
         let keys = version
             .keys
             .iter()
-            .filter_map(|(key, value)| Some((key.strip_prefix(&start)?.into(), value.clone())));
+            .filter_map(|(key, value)| Some((key.strip_prefix(&prefix)?.into(), value.clone())));
         Some(Self {
             settings: version.settings.services.get(name)?.clone(),
             keys: keys.collect(),
@@ -96,9 +99,9 @@ impl Table {
         })
     }
 
-    /// Adds the placement in `defined`, which are the keys of a release, where the host sets none. Each process gets the
-    /// other keys from its own release.
-    pub(crate) fn placed(mut self, defined: &Keys) -> Self {
+    /// Applies the placement keys of a release's definition (`defined`), except those that the host's configuration
+    /// sets. The definition's other keys are not stored here, because each process gets them from its own release.
+    pub(crate) fn with_placement(mut self, defined: &Keys) -> Self {
         let mut defined = defined.clone();
         defined.retain(|key, _| {
             PLACEMENT_KEYS.contains(&key.as_str()) && !self.settings.host_keys.contains(key)
@@ -107,47 +110,50 @@ impl Table {
         if !defined.is_empty()
             && let Ok(definition) = Definition::from_keys(&defined, &self.settings.host_keys)
         {
-            self.settings = self.settings.placed(&definition);
+            self.settings = self.settings.with_placement(&definition);
             self.keys.extend(defined);
         }
         self
     }
 
-    /// Returns this table, updated with those settings of `wanted` that may change in this situation.
-    pub(crate) fn towards(&self, wanted: &Self, situation: Situation<'_>) -> Self {
-        let Situation { scope, started, is_balancer_reloaded } = situation;
-        let (old, mut new) = (self.settings.clone(), wanted.settings.clone());
-        let is_adjusted = is_balancer_reloaded && is_adjustment(&old, new.balancer.as_ref(), scope);
-        let needed = |key: &str| {
-            if is_adjusted && key.starts_with("balancer") { Scope::Agent } else { Scope::of(key) }
+    /// Returns this table, updated with those settings of `wanted` that may change in this context.
+    pub(crate) fn updated_from(&self, wanted: &Self, context: UpdateContext<'_>) -> Self {
+        let UpdateContext { scope, started_with, is_balancer_reloaded } = context;
+        let old = self.settings.clone();
+        let mut new = wanted.settings.clone();
+        let updates_balancer =
+            is_balancer_reloaded && can_change_balancer_live(&old, new.balancer.as_ref(), scope);
+        let required_scope = |key: &str| {
+            if updates_balancer && key.starts_with("balancer") { Scope::Agent } else { Scope::of(key) }
         };
         if self.keys.get("address") == wanted.keys.get("address") {
             // This setting's default follows `agent.listen`, which changes only with a restart.
             new.address.set_ip(old.address.ip());
         }
-        new.host_keys.retain(|key| needed(key) <= scope);
-        new.host_keys.extend(old.host_keys.iter().filter(|key| scope < needed(key)).cloned());
+        new.host_keys.retain(|key| required_scope(key) <= scope);
+        new.host_keys.extend(old.host_keys.iter().filter(|key| scope < required_scope(key)).cloned());
         if scope < Scope::Checks {
             (new.probe, new.readiness) = (old.probe, old.readiness);
         }
         if scope < Scope::Placement {
-            let is_pending = changed(&self.keys, &wanted.keys).any(|key| needed(key) == Scope::Placement);
+            let is_pending =
+                changed(&self.keys, &wanted.keys).any(|key| required_scope(key) == Scope::Placement);
             // After an agent restart, the table already has the new values, and only the processes have the old ones.
             let has_moved =
-                changed(started, &wanted.keys).any(|key| ["port", "address", "socket"].contains(&key));
+                changed(started_with, &wanted.keys).any(|key| ["port", "address", "socket"].contains(&key));
             if is_pending || has_moved {
                 // A new placement needs all instances stopped, so the next change stops them together.
                 new.instances_at_once = None;
             }
             (new.address, new.beside, new.instances) = (old.address, old.beside, old.instances);
             new.programs.holds_socket = old.programs.holds_socket;
-            if !is_adjusted {
+            if !updates_balancer {
                 new.balancer = old.balancer;
             }
         }
-        let kept = self.keys.iter().filter(|(key, _)| scope < needed(key));
-        let taken = wanted.keys.iter().filter(|(key, _)| needed(key) <= scope);
-        let keys: Keys = kept.chain(taken).map(|(key, value)| (key.clone(), value.clone())).collect();
+        let kept = self.keys.iter().filter(|(key, _)| scope < required_scope(key));
+        let updated = wanted.keys.iter().filter(|(key, _)| required_scope(key) <= scope);
+        let keys: Keys = kept.chain(updated).map(|(key, value)| (key.clone(), value.clone())).collect();
         if let Some(Balancer::Check(check)) = &mut new.balancer
             && !keys.contains_key("balancer.address")
         {
@@ -157,14 +163,14 @@ impl Table {
         Self { settings: new, keys, checks: wanted.checks }
     }
 
-    /// The keys of `on_disk` that are not yet in effect, given this table and a process that was started with `started`.
-    pub(crate) fn pending(&self, started: &Keys, on_disk: &Self) -> Vec<String> {
-        let of_process = changed(started, &on_disk.keys).filter(|key| Scope::of(key) == Scope::Launch);
+    /// The keys of `on_disk` that are not yet in effect, given this table and the running process's `started_with`.
+    pub(crate) fn pending(&self, started_with: &Keys, on_disk: &Self) -> Vec<String> {
+        let launch_keys = changed(started_with, &on_disk.keys).filter(|key| Scope::of(key) == Scope::Launch);
         let mut keys: Vec<String> =
-            changed(&self.keys, &on_disk.keys).chain(of_process).map(str::to_owned).collect();
-        let is_own =
+            changed(&self.keys, &on_disk.keys).chain(launch_keys).map(str::to_owned).collect();
+        let is_host_key =
             |key: &String| [self, on_disk].iter().any(|table| table.settings.host_keys.contains(key));
-        keys.retain(|key| is_own(key) || !PLACEMENT_KEYS.contains(&key.as_str()));
+        keys.retain(|key| is_host_key(key) || !PLACEMENT_KEYS.contains(&key.as_str()));
         keys.sort();
         keys.dedup();
         keys

@@ -46,11 +46,11 @@ pub(crate) struct Context {
     /// The parent cgroup for services, or the reason cgroups are unavailable.
     pub(crate) cgroups: Result<Delegation, CgroupError>,
     pub(crate) stream_limits: StreamLimits,
-    /// Connects the system machine to the services' machines.
+    /// Lets the state machine for system updates suspend the services' state machines.
     pub(crate) suspensions: Suspensions,
-    /// The system machine's status; `None` without `[system]`.
+    /// The status of the state machine for system updates; `None` without `[system]`.
     pub(crate) system_status: watch::Sender<Option<Sighting>>,
-    /// The notice for `status` while this host is being terminated, and has the last copy of some data.
+    /// A warning for `status`, set while this host is being terminated and holds the last copy of some data.
     pub(crate) termination_notice: watch::Sender<Option<String>>,
     pub(crate) witnesses: Witnesses,
     /// Secret values to mask in all output.
@@ -61,7 +61,7 @@ pub(crate) struct Context {
     pub(crate) open_files: Option<u64>,
     /// The predecessors of this agent's cluster, as recorded on disk at startup.
     pub(crate) predecessors: Vec<ClusterId>,
-    /// Notifies the forming driver when this cluster has been replaced.
+    /// Notifies the task that forms and joins clusters when another cluster has replaced this one.
     pub(crate) on_successor: SuccessorHandler,
     /// The jobs that have asked to start, and have no keeper yet.
     pub(crate) job_starts: TaskTracker,

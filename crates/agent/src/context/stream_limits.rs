@@ -44,12 +44,12 @@ impl StreamLimits {
     }
 
     /// A permit to stream the output of all hosts to a client.
-    pub(crate) fn caller(&self) -> Result<Permit, Status> {
+    pub(crate) fn log_caller(&self) -> Result<Permit, Status> {
         acquire(&self.callers, MAX_LOG_CALLERS, "log streams")
     }
 
     /// A permit to stream this host's output to another agent.
-    pub(crate) fn reader(&self) -> Result<Permit, Status> {
+    pub(crate) fn log_reader(&self) -> Result<Permit, Status> {
         acquire(&self.readers, MAX_LOG_READERS, "streams of this host's output")
     }
 }
@@ -77,7 +77,7 @@ mod tests {
         assert!(
             refused.message().starts_with("2048 watches") && refused.message().contains("use another agent")
         );
-        assert!(stream_limits.caller().is_ok(), "log streams have a separate limit");
+        assert!(stream_limits.log_caller().is_ok(), "log streams have a separate limit");
         permits.pop();
         assert!(stream_limits.watcher().is_ok(), "a closed stream frees its permit");
     }

@@ -1,4 +1,5 @@
-//! Downloads a parcel along the two trees. If a source stalls or sends a wrong piece, the next ancestor supplies the rest.
+//! Downloads a parcel from other hosts. The hosts form two distribution trees, one for the even pieces and one for the
+//! odd ones. If a parent stalls or sends a wrong piece, the next ancestor in that tree supplies the rest.
 
 use std::{
     io,
@@ -20,11 +21,11 @@ use super::{
     parcel::{Digest, Manifest, Parcel},
     serve::{Chunks, Registry},
 };
-use crate::cluster::link::within;
+use crate::cluster::link::with_timeout;
 
 /// The longest wait for any message from a peer, if another source is left.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(4);
-/// The longest wait for a piece. It leaves a parent time to replace its own sources.
+/// The longest wait for a piece. Long enough for this host's parent in the tree to switch to another source itself.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A host that has a parcel or is receiving it.
@@ -72,7 +73,7 @@ pub(super) async fn download<S: PieceSource>(
     let parcel = Parcel::empty(dir, manifest(digest, even).await?)?;
     registry.add(&parcel);
     let download = Download { parcel, progress, bytes_done: AtomicU64::new(0) };
-    tokio::try_join!(download.tree(0, even), download.tree(1, odd))?;
+    tokio::try_join!(download.download_tree(0, even), download.download_tree(1, odd))?;
     Ok(download.parcel)
 }
 
@@ -89,7 +90,8 @@ async fn manifest<S: PieceSource>(
     let mut error = DownloadError::NoSource;
     for ((host, source), limit) in with_timeouts(sources) {
         let answer =
-            within(limit, source.manifest(PiecesRequest { parcel: digest.into(), pieces: Vec::new() })).await;
+            with_timeout(limit, source.manifest(PiecesRequest { parcel: digest.into(), pieces: Vec::new() }))
+                .await;
         let wrong = || Status::data_loss("it sent a wrong manifest");
         match answer.and_then(|chunk| Manifest::decode(&chunk.data, &digest).ok_or_else(wrong)) {
             Ok(manifest) => return Ok(manifest),
@@ -115,15 +117,19 @@ impl Download<'_> {
             .collect()
     }
 
-    async fn tree<S: PieceSource>(&self, tree: usize, sources: &[(HostId, S)]) -> Result<(), DownloadError> {
+    async fn download_tree<S: PieceSource>(
+        &self,
+        tree: usize,
+        sources: &[(HostId, S)],
+    ) -> Result<(), DownloadError> {
         let mut last_error = DownloadError::NoSource;
-        for ((host, source), silence) in with_timeouts(sources) {
+        for ((host, source), silence_timeout) in with_timeouts(sources) {
             // Retry a source that made progress, because it may only have lost its connection.
             loop {
                 let missing = self.missing(tree);
-                match self.receive(host, source, &missing, silence).await {
+                match self.receive(host, source, &missing, silence_timeout).await {
                     Err(error @ DownloadError::Peer { .. }) => last_error = error,
-                    ended => return ended,
+                    result => return result,
                 }
                 tracing::info!(error = %last_error, "a transfer from another host was interrupted");
                 if self.missing(tree).len() == missing.len() {
@@ -139,19 +145,21 @@ impl Download<'_> {
         host: &HostId,
         source: &impl PieceSource,
         pieces: &[u32],
-        silence: Duration,
+        silence_timeout: Duration,
     ) -> Result<(), DownloadError> {
         if pieces.is_empty() {
             return Ok(());
         }
-        let blame = DownloadError::peer(host);
+        let peer_error = DownloadError::peer(host);
         let request = PiecesRequest { parcel: self.parcel.digest.into(), pieces: pieces.to_vec() };
-        let mut chunks = within(silence, source.pieces(request)).await.map_err(&blame)?;
+        let mut chunks = with_timeout(silence_timeout, source.pieces(request)).await.map_err(&peer_error)?;
         for piece in pieces {
-            let data = within(PIECE_TIMEOUT, next_piece(&mut chunks, silence)).await.map_err(&blame)?;
+            let data = with_timeout(PIECE_TIMEOUT, next_piece(&mut chunks, silence_timeout))
+                .await
+                .map_err(&peer_error)?;
             let length = data.len() as u64;
             if !self.parcel.clone().write(*piece as usize, data).await? {
-                return Err(blame(Status::data_loss(format!("piece {piece} has a wrong hash"))));
+                return Err(peer_error(Status::data_loss(format!("piece {piece} has a wrong hash"))));
             }
             let bytes_done = self.bytes_done.fetch_add(length, Ordering::Relaxed) + length;
             self.progress.report(StageProgress {
@@ -164,9 +172,9 @@ impl Download<'_> {
     }
 }
 
-async fn next_piece(chunks: &mut Chunks, silence: Duration) -> Result<Vec<u8>, Status> {
+async fn next_piece(chunks: &mut Chunks, silence_timeout: Duration) -> Result<Vec<u8>, Status> {
     loop {
-        let chunk = within(silence, chunks.try_next()).await?;
+        let chunk = with_timeout(silence_timeout, chunks.try_next()).await?;
         let Chunk { data } = chunk.ok_or_else(|| Status::aborted("the transfer ended early"))?;
         if !data.is_empty() {
             return Ok(data);

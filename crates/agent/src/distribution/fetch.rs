@@ -13,7 +13,7 @@ use ports::{
     Fault, FaultKind, ReleaseStore as _,
     fault::Chain,
     parcels::PeerSource,
-    store::{NotARelease, Progress, Target},
+    store::{Progress, ResolveSourceError, Target},
 };
 use tokio::time::sleep;
 use tonic::Code;
@@ -26,7 +26,7 @@ use super::{
     spool::Spool,
     tracker::{OfferRoute, Peer, Question, Route},
 };
-use crate::cluster::link::within;
+use crate::cluster::link::with_timeout;
 
 /// The longest wait for a seed to pack its parcel.
 const PACKING_TIMEOUT: Duration = Duration::from_secs(300);
@@ -39,7 +39,8 @@ pub(super) const LINGER: Duration = Duration::from_secs(30);
 const MAX_IMPORTS: usize = 2;
 const MAX_REMEMBERED: usize = 64;
 
-/// For each store and release, the error of the last fetch. Its lock is held during a fetch.
+/// For each store and release, the error of the last fetch, or an empty string if it succeeded. The inner lock is held
+/// during a fetch.
 pub(super) type Fetches = Mutex<HashMap<(Target, ReleaseId), Arc<tokio::sync::Mutex<String>>>>;
 
 pub(super) type AnyError = Box<dyn std::error::Error + Send + Sync>;
@@ -54,8 +55,8 @@ impl PeerSource for Distribution {
     ) -> Result<(), Fault> {
         let slot = {
             let mut fetches = lock(&self.fetches);
-            if MAX_REMEMBERED <= fetches.len() {
-                fetches.retain(|_, slot| 1 < Arc::strong_count(slot));
+            if fetches.len() >= MAX_REMEMBERED {
+                fetches.retain(|_, slot| Arc::strong_count(slot) > 1);
             }
             fetches.entry((Target::of(service), release.id.clone())).or_default().clone()
         };
@@ -75,8 +76,9 @@ impl PeerSource for Distribution {
 }
 
 impl Distribution {
-    /// The state of this host's copy of a release. A copy of an index includes this host's member.
-    pub(super) async fn copy(&self, service: &ServiceName, release: &ReleaseId) -> HostCopy {
+    /// The state of this host's copy of a release. An index of NixOS systems counts as present only if this host's own
+    /// system in it (its member) is staged too.
+    pub(super) async fn copy_status(&self, service: &ServiceName, release: &ReleaseId) -> HostCopy {
         let staged = async { self.context.store.of(service)?.staged().await }.await.unwrap_or_default();
         let member = self.own_member(service, release).filter(|_| staged.contains(release));
         let key = (Target::of(service), member.as_ref().map_or(release, |member| &member.id).clone());
@@ -100,10 +102,11 @@ impl Distribution {
         release: &Release,
         progress: &Progress,
     ) -> Result<(), AnyError> {
-        let (store, id) = (self.context.store.of(service)?.parcels(), &release.id);
-        // Staging moves the files that this host may still be packing.
-        let own = self.own_parcel(service, id).await;
-        if own.is_some() && store.is_available(id, &release.source).await {
+        let store = self.context.store.of(service)?.parcels();
+        let id = &release.id;
+        // If this host is the seed, wait until it has packed the parcel, because staging moves the files being packed.
+        let own_parcel = self.own_parcel(service, id).await;
+        if own_parcel.is_some() && store.is_available(id, &release.source).await {
             return Ok(());
         }
         let route = self.locate(service, id).await?;
@@ -111,12 +114,13 @@ impl Distribution {
             return Ok(());
         }
         let mut holders = route.holders.iter();
-        let has_own_parcel = own.is_some();
-        let mut downloaded = match own {
+        let has_own_parcel = own_parcel.is_some();
+        let mut downloaded = match own_parcel {
             Some(parcel) => Ok(parcel.spool.clone()),
             None => self.download_offer(route.offer, progress).await,
         };
-        let (mut download_error, mut import_errors) = (DownloadError::NoSource, Vec::<NotARelease>::new());
+        let mut download_error = DownloadError::NoSource;
+        let mut import_errors = Vec::<ResolveSourceError>::new();
         loop {
             match downloaded {
                 Ok(spool) => {
@@ -148,11 +152,11 @@ impl Distribution {
         let began = Instant::now();
         loop {
             let route = self
-                .ask::<Route>(service, Question::Locate { release: release.clone() }, LEADER_TIMEOUT)
+                .query_leader::<Route>(service, Question::Locate { release: release.clone() }, LEADER_TIMEOUT)
                 .await;
             let route = route.map_err(|status| status.message().to_owned())?;
             if route.offer.as_ref().is_none_or(|offer| offer.parcel.is_some())
-                || PACKING_TIMEOUT < began.elapsed()
+                || began.elapsed() > PACKING_TIMEOUT
             {
                 return Ok(route);
             }
@@ -192,16 +196,20 @@ impl Distribution {
         release: &ReleaseId,
         progress: &Progress,
     ) -> Result<Spool, DownloadError> {
-        let (blame, host) = (DownloadError::peer(&holder.host), self.link.host().to_string());
+        let peer_error = DownloadError::peer(&holder.host);
+        let host = self.link.host().to_string();
         let request = ExportRequest { service: service.to_string(), release: release.to_string(), host };
-        let mut chunks =
-            within(EXPORT_TIMEOUT, self.connect(holder).export(request)).await.map_err(&blame)?.into_inner();
-        let (spool, mut so_far) = (Spool::create(self.context.state.path(), 0)?, StageProgress::default());
-        while let Some(chunk) = within(EXPORT_TIMEOUT, chunks.message()).await.map_err(&blame)? {
-            let offset = so_far.bytes_done;
-            so_far.bytes_done += chunk.data.len() as u64;
+        let mut chunks = with_timeout(EXPORT_TIMEOUT, self.connect(holder).export(request))
+            .await
+            .map_err(&peer_error)?
+            .into_inner();
+        let spool = Spool::create(self.context.state.path(), 0)?;
+        let mut received = StageProgress::default();
+        while let Some(chunk) = with_timeout(EXPORT_TIMEOUT, chunks.message()).await.map_err(&peer_error)? {
+            let offset = received.bytes_done;
+            received.bytes_done += chunk.data.len() as u64;
             spool.write(offset, chunk.data).await?;
-            progress.report(so_far);
+            progress.report(received);
         }
         Ok(spool)
     }

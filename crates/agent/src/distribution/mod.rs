@@ -41,7 +41,7 @@ use crate::{cluster::link::Link, context::Context};
 pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_millis(3500);
 const LEADER_RETRY_PAUSE: Duration = Duration::from_millis(250);
 
-/// Access to a release is granted for each service separately.
+/// Identifies a release of one service. It includes the service because access is granted for each service separately.
 type Key = (ServiceName, ReleaseId);
 
 /// This agent's part in the distribution of releases.
@@ -75,10 +75,10 @@ impl Distribution {
         service: &ServiceName,
         limit: Duration,
     ) -> Result<ServiceInfo, Status> {
-        self.ask(service, Question::Describe, limit).await
+        self.query_leader(service, Question::Describe, limit).await
     }
 
-    async fn ask<T: DeserializeOwned>(
+    async fn query_leader<T: DeserializeOwned>(
         &self,
         service: &ServiceName,
         question: Question,

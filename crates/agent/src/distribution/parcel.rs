@@ -98,7 +98,8 @@ impl Parcel {
         Ok(Self::new(manifest, spool, false))
     }
 
-    /// A parcel whose file an upload fills from its start. Only the receivers of its pieces check their hashes.
+    /// A parcel that a running upload is writing to `spool` sequentially. This host does not check the pieces' hashes;
+    /// the hosts that download them do.
     pub(super) fn arriving(manifest: Manifest, spool: Spool) -> Arc<Self> {
         Self::new(manifest, spool, false)
     }

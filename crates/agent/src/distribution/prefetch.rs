@@ -1,4 +1,4 @@
-//! Spreads an upload while it is still running, so that the upload and its spread overlap.
+//! Distributes a release to other hosts while the client is still uploading it.
 //!
 //! The seed announces the parcel to the leader, and tells the service's hosts. Each downloads and imports it as it would
 //! after a push, and leaves the unpacked copy in its store, where it expires unless a push follows. Nothing is staged
@@ -25,15 +25,16 @@ use super::{
     tracker::{OfferRoute, Peer, Question, Route},
     uploads::MAX_UPLOADS_PER_SERVICE,
 };
-use crate::cluster::link::within;
+use crate::cluster::link::with_timeout;
 
-/// A smaller upload ends before the hosts are notified.
+/// The minimum size of an upload to prefetch. A smaller one would finish before the other hosts were notified.
 const MIN_BYTES: u64 = 64 << 10;
 const MAX_CONCURRENT_NOTICES: usize = 64;
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(5);
-/// An upload that resumes sooner is not announced again, because the hosts are still waiting for it.
+/// An interrupted upload that resumes within this time is not announced again, because the hosts are still waiting for
+/// it.
 const REPEAT_AFTER: Duration = Duration::from_secs(10);
-/// As long as the store keeps an unpacked copy.
+/// How long a successful prefetch is remembered. Matches how long the store keeps an unpacked copy.
 const RESULT_LIFETIME: Duration = Duration::from_secs(600);
 
 /// The running and successful prefetches. A release has at most one, because a host's services share their store.
@@ -49,7 +50,7 @@ pub(super) struct Prefetch {
 
 #[derive(Default)]
 struct State {
-    so_far: StageProgress,
+    progress: StageProgress,
     is_imported: bool,
 }
 
@@ -58,14 +59,15 @@ fn origin(offer: &OfferRoute) -> Option<(HostId, Digest)> {
     Some((offer.sources[0].last()?.host.clone(), offer.parcel?))
 }
 
-/// The upload of a store path has only what the seed lacks, and only some hosts want a system's members.
+/// Only directories and images of services are prefetched. A Nix upload contains only the paths that the seed lacks,
+/// which may not be enough for other hosts, and a system release may be needed by only some hosts.
 fn can_prefetch(service: &ServiceName, release: &ReleaseId) -> bool {
     !service.is_system() && (release.is_image() || release.as_str().starts_with(ReleaseId::DIRECTORY_PREFIX))
 }
 
 impl Distribution {
-    /// Lets the service's other hosts read an upload from `spool`. `earlier` is the result for the same upload before
-    /// it was interrupted.
+    /// Lets the service's other hosts read an upload from `spool`. If the upload is being resumed, `earlier` is the
+    /// parcel that this method returned before the interruption.
     pub(super) fn announce(
         self: &Arc<Self>,
         key: &Key,
@@ -95,13 +97,16 @@ impl Distribution {
 
     async fn notify_hosts(self: Arc<Self>, (service, release): Key, parcel: Digest) {
         let question = Question::Announce { release: release.clone(), parcel };
-        let mut hosts: Vec<Peer> = self.ask(&service, question, LEADER_TIMEOUT).await.unwrap_or_default();
+        let mut hosts: Vec<Peer> =
+            self.query_leader(&service, question, LEADER_TIMEOUT).await.unwrap_or_default();
         hosts.retain(|peer| peer.host != *self.link.host());
-        let (service, release) = (service.to_string(), release.to_string());
+        let service = service.to_string();
+        let release = release.to_string();
         let request = CheckRequest { service, release, prefetch: true, ..Default::default() };
         let notify = |peer: Peer| {
-            let (mut client, request) = (self.connect(&peer), request.clone());
-            async move { drop(within(NOTICE_TIMEOUT, client.check(request)).await) }
+            let mut client = self.connect(&peer);
+            let request = request.clone();
+            async move { drop(with_timeout(NOTICE_TIMEOUT, client.check(request)).await) }
         };
         stream::iter(hosts).for_each_concurrent(MAX_CONCURRENT_NOTICES, notify).await;
     }
@@ -117,13 +122,14 @@ impl Distribution {
         }
         // Any host can send this request, so the leader must confirm the upload.
         let question = Question::Locate { release: release.clone() };
-        let Ok(route) = self.ask::<Route>(service, question, LEADER_TIMEOUT).await else { return };
+        let Ok(route) = self.query_leader::<Route>(service, question, LEADER_TIMEOUT).await else { return };
         let Some(offer) = route.offer.as_ref().filter(|offer| offer.is_arriving) else { return };
-        let (origin, mut prefetches) = (origin(offer), lock(&self.prefetches));
+        let origin = origin(offer);
+        let mut prefetches = lock(&self.prefetches);
         let running = prefetches.iter().filter(|(id, other)| {
             other.service == *service && *id != release && !other.state.borrow().is_imported
         });
-        if MAX_UPLOADS_PER_SERVICE <= running.count()
+        if running.count() >= MAX_UPLOADS_PER_SERVICE
             || prefetches.get(release).is_some_and(|it| it.origin == origin)
         {
             return;
@@ -139,13 +145,13 @@ impl Distribution {
             () = state.closed() => return,
         };
         state.send_modify(|state| state.is_imported = fetched.is_ok());
-        let own = state.subscribe();
+        let own_channel = state.subscribe();
         drop(state);
         match fetched {
             Ok(()) => sleep(RESULT_LIFETIME).await,
             Err(error) => tracing::info!(%release, "cannot fetch a running upload: {}", Chain(&*error)),
         }
-        lock(&self.prefetches).retain(|_, prefetch| !prefetch.state.same_channel(&own));
+        lock(&self.prefetches).retain(|_, prefetch| !prefetch.state.same_channel(&own_channel));
     }
 
     async fn download_and_import(
@@ -154,28 +160,29 @@ impl Distribution {
         route: Route,
         state: watch::Sender<State>,
     ) -> Result<(), AnyError> {
-        let progress = Progress::new(move |so_far| state.send_modify(|state| state.so_far = so_far));
+        let progress = Progress::new(move |update| state.send_modify(|state| state.progress = update));
         let spool = self.download_offer(route.offer, &progress).await?;
         log_received(release, &spool)?;
         self.context.store.parcels().import(release, &route.bases, Box::new(spool.at(0))).await?;
         Ok(())
     }
 
-    /// Waits for the prefetch of a pushed release, and returns whether the store can stage it now. A prefetch of another
-    /// upload than the offered one is dropped: that upload may never end, or have other permissions.
+    /// Waits for the prefetch of a pushed release, and returns whether the store can stage it now. The prefetch is
+    /// cancelled if it is reading a different upload than the one in `offer`: that upload may never finish, or its files
+    /// may have different permissions.
     pub(super) async fn join_prefetch(
         &self,
         release: &ReleaseId,
         offer: Option<&OfferRoute>,
         progress: &Progress,
     ) -> bool {
-        // A new leader has no offers until the seeds repeat them.
+        // Keep the prefetch if there is no offer at all, because a new leader has none until the seeds repeat theirs.
         let is_offered = |prefetch: &Prefetch| offer.is_none_or(|offer| origin(offer) == prefetch.origin);
         let Some(mut prefetch) = lock(&self.prefetches).remove(release).filter(is_offered) else {
             return false;
         };
         while prefetch.state.changed().await.is_ok() {
-            progress.report(prefetch.state.borrow_and_update().so_far);
+            progress.report(prefetch.state.borrow_and_update().progress);
         }
         let is_imported = prefetch.state.borrow().is_imported;
         is_imported && self.context.store.parcels().is_available(release, &release.upload_source()).await

@@ -22,7 +22,8 @@ impl Distribution {
             if info.last_completed.as_ref() != Some(&release) {
                 return;
             }
-            let (service, release) = (service.to_string(), release.to_string());
+            let service = service.to_string();
+            let release = release.to_string();
             let request = CheckRequest { service, release, repair: true, ..Default::default() };
             for hosts in info.hosts.chunks(MAX_SURVEYED) {
                 this.survey(hosts, &request, REPAIR_TIMEOUT).await;

@@ -36,7 +36,8 @@ pub(super) struct Seed {
     is_outdated: bool,
 }
 
-/// Ends the least recently used offer of the service that has the most, so that a busy service cannot displace others.
+/// Drops the least recently used offer of the service with the most offers, so that one busy service cannot displace the
+/// offers of others.
 fn evict(seeds: &mut HashMap<Key, Seed>) {
     let rank = |(key, seed): (&Key, &Seed)| {
         let idle = seed.parcel.borrow().as_ref().map(|parcel| parcel.idle_for());
@@ -58,7 +59,7 @@ pub(super) enum Content {
 impl Distribution {
     /// Offers an archive that this agent has just resolved. Returns false if other hosts will read the source themselves.
     pub(crate) async fn share_archive(self: &Arc<Self>, service: &ServiceName, release: &Release) -> bool {
-        if !Archive::is_named(&release.source) || self.store(service).is_err() {
+        if !Archive::is_url(&release.source) || self.store(service).is_err() {
             return false;
         }
         let Ok(info) = self.describe(service, OFFER_TIMEOUT).await else { return false };
@@ -103,7 +104,7 @@ impl Distribution {
         let mut seeds = lock(&self.seeds);
         match seeds.get(&key) {
             Some(seed) if !seed.is_outdated => return,
-            None if MAX_OFFERS_PER_HOST <= seeds.len() => evict(&mut seeds),
+            None if seeds.len() >= MAX_OFFERS_PER_HOST => evict(&mut seeds),
             _ => (),
         }
         seeds.insert(key.clone(), Seed { parcel, is_outdated: false });
@@ -125,8 +126,8 @@ impl Distribution {
                 }
                 Err(error) => tracing::warn!(release = %key.1, "cannot pack a release for other hosts: {}", Chain(&error)),
             }
-            let own = packed.subscribe();
-            lock(&this.seeds).retain(|_, seed| !seed.parcel.same_channel(&own));
+            let own_channel = packed.subscribe();
+            lock(&this.seeds).retain(|_, seed| !seed.parcel.same_channel(&own_channel));
         });
     }
 
@@ -169,6 +170,6 @@ impl Distribution {
     /// Sends the offer to the leader. Returns whether all hosts have staged the release.
     async fn offer(&self, service: &ServiceName, release: &Release, parcel: Option<Digest>) -> bool {
         let offer = Question::Offer { release: release.clone(), parcel };
-        self.ask(service, offer, OFFER_TIMEOUT).await.unwrap_or(false)
+        self.query_leader(service, offer, OFFER_TIMEOUT).await.unwrap_or(false)
     }
 }

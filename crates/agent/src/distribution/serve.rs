@@ -44,13 +44,14 @@ fn with_digest(parcels: &[Weak<Parcel>], digest: &[u8]) -> Vec<Arc<Parcel>> {
 impl Registry {
     pub(super) fn add(&self, parcel: &Arc<Parcel>) {
         self.0.send_modify(|parcels| {
-            parcels.retain(|parcel| 0 < parcel.strong_count());
+            parcels.retain(|parcel| parcel.strong_count() > 0);
             parcels.push(Arc::downgrade(parcel));
         });
     }
 
     async fn find(&self, digest: &[u8]) -> Result<Arc<Parcel>, Status> {
-        let (mut parcels, mut found) = (self.0.subscribe(), None);
+        let mut parcels = self.0.subscribe();
+        let mut found = None;
         let appears = parcels.wait_for(|parcels| {
             found = with_digest(parcels, digest).pop();
             found.is_some()
@@ -68,7 +69,8 @@ impl Registry {
         if request.pieces.iter().any(|piece| parcel.manifest.pieces() <= *piece as usize) {
             return Err(Status::invalid_argument("the parcel has no such piece"));
         }
-        let (digest, state) = (parcel.digest, (self.0.subscribe(), request.pieces.into_iter().peekable()));
+        let digest = parcel.digest;
+        let state = (self.0.subscribe(), request.pieces.into_iter().peekable());
         let chunks = stream::try_unfold(state, move |(parcels, mut wanted)| async move {
             let Some(piece) = wanted.peek().map(|piece| *piece as usize) else { return Ok(None) };
             let mut data = Vec::new();
@@ -89,7 +91,8 @@ async fn first_with(
     piece: usize,
 ) -> Option<Arc<Parcel>> {
     let wait = |parcel: Arc<Parcel>| {
-        let (mut present, parcel) = (parcel.present.subscribe(), Arc::downgrade(&parcel));
+        let mut present = parcel.present.subscribe();
+        let parcel = Arc::downgrade(&parcel);
         async move {
             present.wait_for(|present| present[piece]).await.ok()?;
             parcel.upgrade()

@@ -1,5 +1,5 @@
-//! Copies releases that no rollout needs yet from other hosts. Without this, replacing hosts one by one would lose the release that
-//! `rollback` goes to, and a queued upload would exist on one host only.
+//! Fetches *spares* from other hosts: releases that no rollout needs yet. Without them, replacing hosts one by one would
+//! lose the rollback target, and a queued upload would exist on one host only.
 
 use std::{sync::Arc, time::Duration};
 
@@ -49,11 +49,12 @@ impl Distribution {
     }
 
     async fn copy_unless_cached(&self, service: &ServiceName, release: &Release) -> Result<(), Fault> {
-        let (store, settings) = (self.context.store.of(service)?, self.context.configuration.settings());
+        let store = self.context.store.of(service)?;
+        let settings = self.context.configuration.settings();
         if store.staged().await?.contains(&release.id) {
             return Ok(());
         }
-        // Closures are large, so one that is in a cache stays there until it is needed.
+        // Nix closures are large, so do not copy one that a binary cache can supply when it is needed.
         let kind = settings.release_rules(service).map_or(&settings.store, |rules| rules.store);
         let may_be_cached = matches!(kind, Store::Nix(_)) && !release.is_uploaded();
         if may_be_cached && store.parcels().is_available(&release.id, &release.source).await {

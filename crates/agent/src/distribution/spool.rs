@@ -25,14 +25,16 @@ impl Spool {
     }
 
     fn check_room(&self, offset: u64, bytes: u64) -> io::Result<()> {
-        if MAX_BYTES < offset.saturating_add(bytes) {
+        if offset.saturating_add(bytes) > MAX_BYTES {
             let text = format!("the packed release is larger than {} GiB", MAX_BYTES >> 30);
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, text));
         }
         let disk = rustix::fs::fstatvfs(&*self.0)?;
-        let (needed, free) = (bytes + RESERVE_BYTES, disk.f_bavail.saturating_mul(disk.f_frsize));
+        let needed = bytes + RESERVE_BYTES;
+        let free = disk.f_bavail.saturating_mul(disk.f_frsize);
         if free < needed {
-            let (needed, free) = (needed.div_ceil(1 << 20), free >> 20);
+            let needed = needed.div_ceil(1 << 20);
+            let free = free >> 20;
             let text = format!("the state directory needs {needed} MiB of free space, {free} MiB is left");
             return Err(io::Error::new(io::ErrorKind::StorageFull, text));
         }

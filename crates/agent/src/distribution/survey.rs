@@ -10,23 +10,27 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::{Distribution, tracker::Peer, uploads::parse_key};
-use crate::cluster::link::within;
+use crate::cluster::link::with_timeout;
 
 /// The maximum number of hosts to query. A sample is enough, because the other hosts can fetch the release from those sampled.
 pub(super) const MAX_SURVEYED: usize = 16;
-/// A host that takes longer may have the release.
+/// Timeout for `is_lost`. If any host has not answered by then, the release is not considered lost.
 const LOSS_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Distribution {
-    /// A host that does not answer within `limit` is listed with an error.
+    /// Asks up to `MAX_SURVEYED` hosts about their copy of a release. A host that does not answer within `limit` is
+    /// listed with an error.
     pub(crate) async fn survey(
         self: &Arc<Self>,
         hosts: &[Peer],
         request: &CheckRequest,
         limit: Duration,
     ) -> Vec<HostCopy> {
-        let asked: Vec<_> =
-            hosts.iter().take(MAX_SURVEYED).map(|peer| within(limit, self.check_on(peer, request))).collect();
+        let calls: Vec<_> = hosts
+            .iter()
+            .take(MAX_SURVEYED)
+            .map(|peer| with_timeout(limit, self.check_on(peer, request)))
+            .collect();
         let or_error = |(answer, peer): (Result<HostCopy, Status>, &Peer)| {
             answer.unwrap_or_else(|status| HostCopy {
                 host: peer.host.to_string(),
@@ -34,10 +38,11 @@ impl Distribution {
                 ..Default::default()
             })
         };
-        join_all(asked).await.into_iter().zip(hosts).map(or_error).collect()
+        join_all(calls).await.into_iter().zip(hosts).map(or_error).collect()
     }
 
-    /// Whether every host answers that it neither has the release nor can read its source. Ends at the first other answer.
+    /// Whether every host confirms that it neither has the release nor can read its source. Returns false as soon as one
+    /// host fails to confirm that.
     pub(crate) async fn is_lost(
         self: &Arc<Self>,
         hosts: &[Peer],
@@ -68,7 +73,7 @@ impl Distribution {
         if peer.host == *self.link.host() {
             return self.check(request).await;
         }
-        let mut client = TransferClient::new(self.context.connections.to(peer.address));
+        let mut client = TransferClient::new(self.context.connections.get(peer.address));
         Ok(client.check(request.clone()).await?.into_inner())
     }
 
@@ -82,7 +87,7 @@ impl Distribution {
             self.prefetch((service.clone(), release.clone())).await;
         }
         if request.source.is_empty() {
-            return Ok(self.copy(&service, &release).await);
+            return Ok(self.copy_status(&service, &release).await);
         }
         let is_allowed =
             sources::check(&self.context.configuration.settings(), &service, &request.source, false).is_ok();

@@ -112,18 +112,18 @@ impl ServiceView<'_> {
     /// Fails unless the host runs the service.
     fn member(&self, host: &HostId) -> Result<Peer, Status> {
         let peer =
-            self.peer(host).filter(|_| self.fleet.declaring(self.name).any(|(other, _)| other == host));
+            self.peer(host).filter(|_| self.fleet.hosts_declaring(self.name).any(|(other, _)| other == host));
         peer.ok_or_else(|| Status::not_found(format!("{host} does not run {}", self.name)))
     }
 
     fn hosts(&self) -> impl Iterator<Item = Peer> {
-        let answering = self.fleet.declaring(self.name).filter(|(host, _)| !(self.is_silent)(host));
+        let answering = self.fleet.hosts_declaring(self.name).filter(|(host, _)| !(self.is_silent)(host));
         answering.filter_map(|(host, _)| self.peer(host))
     }
 
     fn has_staged(&self, peer: &Peer, release: &ReleaseId) -> bool {
-        let on_host = self.fleet.hosts.get(&peer.host).and_then(|host| host.services.get(self.name));
-        on_host.is_some_and(|on_host| on_host.staged.contains(release))
+        let host_service = self.fleet.hosts.get(&peer.host).and_then(|host| host.services.get(self.name));
+        host_service.is_some_and(|host_service| host_service.staged.contains(release))
     }
 
     fn releases(&self) -> impl Iterator<Item = &Release> {
@@ -146,7 +146,7 @@ impl Tracker {
         caller: &HostId,
         query: &Query,
     ) -> Result<Vec<u8>, Status> {
-        // Do not use the fleet level: a new cluster raises it only shortly after forming.
+        // Check each host's level instead of the fleet level, which lags for a moment in a newly formed cluster.
         if let Some((host, _)) = fleet.present().find(|(_, host)| host.level < LEVEL_3) {
             return Err(Status::unimplemented(format!("the agent on {host} is older than 0.3.0")));
         }
@@ -155,12 +155,14 @@ impl Tracker {
         let answer = match &query.question {
             Question::Describe => serde_json::to_vec(&self.describe(&service)),
             Question::Locate { release } => serde_json::to_vec(&self.locate(&service, caller, release)?),
-            // Hosts that need a known release must not wait for an upload, which may also rely on the seed's old copy.
+            // Ignore the announcement of a release that was pushed before. Hosts that need it must not wait for the
+            // new upload, which may also omit files that the seed has in its old copy.
             Question::Announce { release, .. } if service.releases().any(|known| known.id == *release) => {
                 serde_json::to_vec::<[Peer]>(&[])
             }
             Question::Announce { release, parcel } => {
-                let (seed, parcel) = (service.member(caller)?, Some(*parcel));
+                let seed = service.member(caller)?;
+                let parcel = Some(*parcel);
                 let offer = Offer { seed, release: None, parcel, renewed: Instant::now(), receivers: None };
                 self.offer((query.service.clone(), release.clone()), offer);
                 serde_json::to_vec(&service.hosts().collect::<Vec<_>>())
@@ -168,7 +170,8 @@ impl Tracker {
             Question::Offer { release, parcel } => {
                 let seed =
                     service.peer(caller).ok_or_else(|| Status::not_found("the host is not enrolled"))?;
-                let (parcel, renewed) = (*parcel, Instant::now());
+                let parcel = *parcel;
+                let renewed = Instant::now();
                 let key = (query.service.clone(), release.id.clone());
                 self.offer(
                     key,
@@ -181,7 +184,7 @@ impl Tracker {
     }
 
     /// Records an offer. The first host to offer a release stays its seed for as long as it renews the offer. An
-    /// announcement gives way to any other offer.
+    /// announcement is replaced by any other offer.
     fn offer(&mut self, key: Key, new: Offer) {
         match self.offers.get_mut(&key) {
             Some(offer) if offer.release.is_none() => *offer = new,
@@ -191,8 +194,9 @@ impl Tracker {
             Some(_) => (),
             None => {
                 let by_seed = self.offers.iter().filter(|(_, offer)| offer.seed == new.seed);
-                // A seed at its limit has stopped renewing one offer, which has not expired yet.
-                if MAX_OFFERS_PER_HOST <= by_seed.clone().count() {
+                // A seed at its limit has evicted one of its offers to make this one. The evicted offer has not expired
+                // here yet, so drop the least recently renewed one.
+                if by_seed.clone().count() >= MAX_OFFERS_PER_HOST {
                     let oldest = by_seed.min_by_key(|(_, offer)| offer.renewed).map(|(key, _)| key.clone());
                     self.offers.retain(|key, _| Some(key) != oldest.as_ref());
                 }
@@ -248,19 +252,22 @@ impl Offer {
         let ancestors = position
             .map(|position| distribution_tree::ancestors(position, receivers.len()))
             .unwrap_or_default();
-        let sources = ancestors
-            .map(|chain| chain.into_iter().map(|at| &receivers[at]).chain([&self.seed]).cloned().collect());
+        let sources = ancestors.map(|chain| {
+            chain.into_iter().map(|index| &receivers[index]).chain([&self.seed]).cloned().collect()
+        });
         OfferRoute { parcel: self.parcel, sources, is_arriving: self.release.is_none() }
     }
 
-    /// Only some hosts want a member of an index, so they form one binary tree in the order in which they ask.
+    /// The route for one NixOS system of an index. The leader cannot tell which hosts need that system, so they form a
+    /// single binary tree in the order in which they ask.
     fn route_to_member(&mut self, caller: Option<&Peer>) -> OfferRoute {
         let receivers = self.receivers.get_or_insert_default();
         let new = caller.filter(|peer| **peer != self.seed && !receivers.contains(peer));
         receivers.extend(new.cloned());
         let position = receivers.iter().position(|peer| Some(peer) == caller);
-        let ancestors = std::iter::successors(position, |at| (at / 2).checked_sub(1)).skip(1);
-        let chain: Vec<Peer> = ancestors.map(|at| &receivers[at]).chain([&self.seed]).cloned().collect();
+        let ancestors = std::iter::successors(position, |index| (index / 2).checked_sub(1)).skip(1);
+        let chain: Vec<Peer> =
+            ancestors.map(|index| &receivers[index]).chain([&self.seed]).cloned().collect();
         OfferRoute {
             parcel: self.parcel,
             sources: std::array::from_fn(|_| chain.clone()),

@@ -17,7 +17,7 @@ use ports::{
     ReleaseStore as _,
     fault::Chain,
     parcels::{ClosurePath, Missing},
-    store::{NotARelease, Progress},
+    store::{Progress, ResolveSourceError},
 };
 use tokio::{
     sync::watch,
@@ -40,7 +40,8 @@ pub(super) const MAX_UPLOADS_PER_SERVICE: usize = 4;
 const EVICTION_AGE: Duration = Duration::from_secs(30);
 /// How long one call waits for the import.
 const IMPORT_WAIT: Duration = Duration::from_secs(1);
-/// How long the last call waits until further services have the upload. It is below the call's timeout.
+/// How long an upload's final call waits for the release to be offered to the push's other services. Shorter than that
+/// call's timeout.
 const SHARE_WAIT: Duration = Duration::from_secs(20);
 
 pub(super) type Uploads = Mutex<HashMap<(Key, Digest), Arc<Upload>>>;
@@ -50,7 +51,7 @@ pub(super) struct Upload {
     bytes: u64,
     received: tokio::sync::Mutex<u64>,
     last_used: Mutex<Instant>,
-    /// The file as other hosts read it, if the client lets them.
+    /// The parcel through which other hosts prefetch the upload. Set only if the client has sent the pieces' hashes.
     announced: Mutex<Option<Arc<Parcel>>>,
     /// The result of the import.
     result: watch::Sender<Option<Result<(), Status>>>,
@@ -62,7 +63,7 @@ impl Upload {
     }
 }
 
-/// The plan for a fleet that cannot take an upload.
+/// The response when the hosts cannot accept an upload, and must read the release from its source instead.
 pub(crate) fn unsupported(why: impl Into<String>) -> PlanUploadResponse {
     PlanUploadResponse { in_place: true, unsupported: why.into(), ..Default::default() }
 }
@@ -100,10 +101,10 @@ impl Distribution {
         let info = self.describe(&service, LEADER_TIMEOUT).await?;
         let pushed_before = info.pushed.contains_key(&release).then(|| release.clone());
         let bases: Vec<_> = pushed_before.into_iter().chain(info.last_completed).collect();
-        let closure = request.closure.into_iter().map(|one| ClosurePath {
-            path: one.path,
-            signed_by: one.signed_by,
-            is_content_addressed: one.content_addressed,
+        let closure = request.closure.into_iter().map(|entry| ClosurePath {
+            path: entry.path,
+            signed_by: entry.signed_by,
+            is_content_addressed: entry.content_addressed,
         });
         let store = self.store(&service)?.parcels();
         let missing = store.missing(&release, &bases, &closure.collect::<Vec<_>>()).await;
@@ -117,7 +118,7 @@ impl Distribution {
             _ => store.is_available(&release, &release.upload_source()).await,
         };
         if !has_copy {
-            // An earlier upload's parcel is no substitute: it may refer to files that are damaged or gone.
+            // Let this upload replace any earlier upload's parcel, which may refer to files that are damaged or gone.
             self.outdate_seed(&(service.clone(), release));
         }
         let plan = PlanUploadResponse { host: self.link.host().to_string(), modes, ..Default::default() };
@@ -177,20 +178,23 @@ impl Distribution {
         Ok(self.complete(id.0, &request.also, offset).await)
     }
 
-    async fn complete(self: &Arc<Self>, key: Key, also: &[String], offset: u64) -> UploadResponse {
-        let shared = !also.is_empty() && timeout(SHARE_WAIT, self.share(&key, also)).await == Ok(Some(()));
+    async fn complete(self: &Arc<Self>, key: Key, other_services: &[String], offset: u64) -> UploadResponse {
+        let shared = !other_services.is_empty()
+            && timeout(SHARE_WAIT, self.share(&key, other_services)).await == Ok(Some(()));
         self.request_repairs(key);
         UploadResponse { offset, complete: true, shared }
     }
 
-    /// Offers an uploaded release to further services. Returns once it is packed, because staging moves its files.
-    async fn share(self: &Arc<Self>, (service, id): &Key, also: &[String]) -> Option<()> {
-        let own = self.describe(service, LEADER_TIMEOUT).await.ok()?;
-        let (release, parcel) = (own.offered.get(id)?, self.own_parcel(service, id).await?);
-        for other in also {
+    /// Offers an uploaded release to `other_services` too. Waits until their parcels are packed, because the push that
+    /// follows stages the release, which moves its files.
+    async fn share(self: &Arc<Self>, (service, id): &Key, other_services: &[String]) -> Option<()> {
+        let info = self.describe(service, LEADER_TIMEOUT).await.ok()?;
+        let release = info.offered.get(id)?;
+        let parcel = self.own_parcel(service, id).await?;
+        for other in other_services {
             let key: Key = (other.parse().ok()?, id.clone());
             let base = self.describe(&key.0, LEADER_TIMEOUT).await.ok()?.last_completed;
-            let content = match base == own.last_completed {
+            let content = match base == info.last_completed {
                 true => Content::Uploaded(parcel.spool.clone()),
                 false => Content::Export(base.filter(|base| base != id)),
             };
@@ -210,11 +214,11 @@ impl Distribution {
         }
         let ((service, _), _) = id;
         let others = uploads.iter().filter(|(((other, _), _), _)| other == service);
-        if MAX_UPLOADS_PER_SERVICE <= others.clone().count() {
+        if others.clone().count() >= MAX_UPLOADS_PER_SERVICE {
             let oldest = others.map(|(id, upload)| (upload.idle_for(), id.clone())).max();
             let busy =
                 || self.host_failure(&format!("{MAX_UPLOADS_PER_SERVICE} uploads for {service} are running"));
-            uploads.remove(&oldest.filter(|(idle, _)| EVICTION_AGE < *idle).ok_or_else(busy)?.1);
+            uploads.remove(&oldest.filter(|(idle, _)| *idle > EVICTION_AGE).ok_or_else(busy)?.1);
         }
         let upload = Arc::new(Upload {
             spool: Spool::create(self.context.state.path(), bytes)
@@ -226,9 +230,10 @@ impl Distribution {
             result: watch::Sender::new(None),
         });
         uploads.insert(id.clone(), upload.clone());
-        let (this, watched) = (self.clone(), Arc::downgrade(&upload));
+        let this = self.clone();
+        let watched = Arc::downgrade(&upload);
         self.context.tasks.spawn("upload expiry", async move {
-            while 0 < watched.strong_count() {
+            while watched.strong_count() > 0 {
                 sleep(EVICTION_AGE).await;
                 lock(&this.uploads).retain(|_, upload| upload.idle_for() < RESUME_TIMEOUT);
             }
@@ -259,7 +264,9 @@ impl Distribution {
         *received = end;
         lock(&upload.announced).iter().for_each(|parcel| parcel.extend_to(end));
         if end == upload.bytes {
-            let (this, id, upload) = (self.clone(), id.clone(), upload.clone());
+            let this = self.clone();
+            let id = id.clone();
+            let upload = upload.clone();
             self.context.tasks.spawn("upload import", async move {
                 let result = this.import_upload(id.0.clone(), upload.spool.clone()).await;
                 // The seed serves the release from now on. An error is kept until the client has seen it.
@@ -282,16 +289,18 @@ impl Distribution {
         let store = self.store(service)?;
         let imported = store.parcels().import(release, &bases, Box::new(spool.at(0))).await;
         let imported = imported.map_err(|error| match error {
-            NotARelease::Invalid { .. } => not_a_release(&error),
-            NotARelease::Fault(fault) => self.host_failure(&Chain(&fault).to_string()),
+            ResolveSourceError::Invalid { .. } => not_a_release(&error),
+            ResolveSourceError::Fault(fault) => self.host_failure(&Chain(&fault).to_string()),
         })?;
         let uploaded = imported.release.map_err(|error| not_a_release(&error))?;
-        // No rollout stages a release again that this host is believed to have, so restore a damaged or missing copy now.
+        // If the release was pushed before, the fleet assumes that this host has it, so no rollout would stage it
+        // again. Restore a damaged or missing copy now.
         if bases.contains(release) && !store.staged().await.is_ok_and(|staged| staged.contains(release)) {
             let staged = store.stage(&uploaded, &Progress::ignored()).await;
             staged.map_err(|fault| self.host_failure(&Chain(&fault).to_string()))?;
         }
-        // The upload of a release that was pushed before may rely on this host's old copy of it.
+        // If the release was pushed before, the upload may omit files that this host already had. Other hosts then
+        // need a fresh export.
         let content = if imported.suits_other_hosts && !bases.contains(release) {
             Content::Uploaded(spool)
         } else {
@@ -311,7 +320,7 @@ impl Distribution {
     }
 
     fn host_failure(&self, why: &str) -> Status {
-        let next = format!("nothing was pushed: fix the cause on {}, and push again", self.link.host());
-        refusal::status(Code::FailedPrecondition, Exit::Unavailable, why, Some(&next))
+        let hint = format!("nothing was pushed: fix the cause on {}, and push again", self.link.host());
+        refusal::status(Code::FailedPrecondition, Exit::Unavailable, why, Some(&hint))
     }
 }

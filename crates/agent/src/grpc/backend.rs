@@ -4,7 +4,7 @@ use tokio::sync::mpsc;
 
 use super::public::status_cache::StatusCache;
 use crate::membership::{
-    forming::{Holds, request::FormingRequest},
+    forming::{FormingHolds, request::FormingRequest},
     handle::AgentHandle,
 };
 
@@ -16,7 +16,7 @@ pub(crate) struct Backend {
     /// Requests to the forming state machine.
     pub(crate) requests: mpsc::Sender<FormingRequest>,
     /// The reasons that the cluster has not formed yet.
-    pub(crate) forming: Holds,
+    pub(crate) forming: FormingHolds,
     /// Service status, shared by all watchers.
     pub(crate) status_cache: StatusCache,
 }

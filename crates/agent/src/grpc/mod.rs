@@ -34,8 +34,10 @@ const WITNESS_LIMIT_BYTES: usize = 256 << 10;
 const UNAUTHENTICATED_LIMIT_BYTES: usize = 16 << 10;
 /// Bounds the unread data of one request.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
-/// Lets a command's unread input fill its stream with messages of one byte; see [`api::CONNECTION_WINDOW_BYTES`].
-/// Each takes 8 bytes of the stream's window, and is charged 248. It is no larger, because it bounds a caller's data.
+/// Large enough for a command's unread input to fill a whole stream window with one-byte messages. Each such message
+/// uses
+/// 8 bytes of the stream window, but h2 counts 248 bytes of overhead for it against a budget derived from this window;
+/// see [`api::CONNECTION_WINDOW_BYTES`]. The window is no larger, because it also limits a caller's buffered data.
 const CONNECTION_WINDOW_BYTES: u32 = 64 * STREAM_WINDOW_BYTES;
 
 /// The agent cannot listen on its address.
@@ -52,7 +54,7 @@ pub(crate) fn bind(address: SocketAddr) -> Result<TcpListener, ListenError> {
 }
 
 fn audit_oversized(call: api::Call, extensions: &Extensions, refusal: &Status) {
-    auth::recorded_caller::of(extensions, None).write_line(
+    auth::recorded_caller::from_extensions(extensions, None).write_line(
         call.rules().name,
         None,
         None,

@@ -1,7 +1,7 @@
 //! The leader of a recovered cluster announces it to all hosts of the old cluster.
 //!
-//! A host that calls the new cluster learns of it from the refusal, but an old majority that is still running makes no
-//! such call.
+//! A host of the old cluster that calls the new one is refused, and the refusal tells it about the recovery. An old
+//! majority that is still running makes no such call, so it needs the announcement.
 
 use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -38,14 +38,14 @@ impl Periodic for Announcement {
         }
         let Some(view) = context.leadership.view() else { return Ok(()) };
         let is_reporting = |host| view.hosts.contains_key(host) && !view.silent.contains_key(host);
-        let known: BTreeSet<SocketAddr> = fleet
+        let reporting: BTreeSet<SocketAddr> = fleet
             .present()
             .filter(|(host, _)| is_reporting(host))
             .map(|(_, record)| record.address)
             .collect();
         let all = fleet.hosts.values().map(|record| record.address).chain(context.peers.all());
         let others: BTreeSet<SocketAddr> =
-            all.filter(|address| !known.contains(address) && *address != link.me()).collect();
+            all.filter(|address| !reporting.contains(address) && *address != link.own_address()).collect();
         let Some(request) = announcement(context, link) else { return Ok(()) };
         stream::iter(others)
             .for_each_concurrent(MAX_CONCURRENT_CALLS, |address| announce(context, &request, address))
@@ -59,9 +59,9 @@ fn announcement(context: &Context, link: &Link) -> Option<SucceedRequest> {
     let fleet = link.node().state().borrow().clone();
     let succession = Succession {
         cluster: link.cluster().clone(),
-        predecessors: fleet.predecessors.iter().map(|known| known.cluster.clone()).collect(),
+        predecessors: fleet.predecessors.iter().map(|predecessor| predecessor.cluster.clone()).collect(),
     };
-    let members = link.group();
+    let members = link.member_addresses();
     Some(SucceedRequest {
         version: VERSION,
         name: context.settings.cluster.name.to_string(),
@@ -71,7 +71,7 @@ fn announcement(context: &Context, link: &Link) -> Option<SucceedRequest> {
 }
 
 async fn announce(context: &Context, request: &SucceedRequest, address: SocketAddr) {
-    let mut client = AgentClient::new(context.connections.to(address));
+    let mut client = AgentClient::new(context.connections.get(address));
     match timeout(CALL_TIMEOUT, client.succeed(request.clone())).await {
         Ok(Ok(answer)) if answer.get_ref().follows => info!(%address, "announced this cluster to a host"),
         Ok(Ok(_)) => (),

@@ -15,7 +15,7 @@ use crate::{
     tasks::Task,
 };
 
-/// The wall clock can be set, so the task polls it instead of sleeping until a due time.
+/// The wall clock can jump, so the task polls it instead of sleeping until a job is due.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Limits the work during a rollout, when the state changes constantly.
 const MIN_PAUSE: Duration = Duration::from_millis(100);
@@ -25,13 +25,13 @@ pub(super) async fn run(task: Task, link: &Link, leadership: &Leadership) {
     let mut state = link.node().state();
     loop {
         let fleet = state.borrow_and_update().clone();
-        let JobPlan { acts, outlooks } = plan(leadership, &fleet).unwrap_or_default();
+        let JobPlan { mutations, forecasts } = plan(leadership, &fleet).unwrap_or_default();
         drop(fleet);
-        let has_jobs = !outlooks.is_empty();
-        leadership.update(|leader| leader.jobs = outlooks);
+        let has_jobs = !forecasts.is_empty();
+        leadership.update(|leader| leader.jobs = forecasts);
         let mut error = None;
-        for act in acts {
-            match link.propose_locally(&link.command(act), PROPOSAL_TIMEOUT).await {
+        for mutation in mutations {
+            match link.propose_locally(&link.command(mutation), PROPOSAL_TIMEOUT).await {
                 Ok((_, Reply::Refused(refusal))) => error = Some(refusal.to_string()),
                 Ok(_) => (),
                 Err(redirect) => {

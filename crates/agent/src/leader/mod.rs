@@ -15,7 +15,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use futures_util::future::OptionFuture;
 use model::{
     Revision, ServiceName, Timestamp,
-    fleet::{Act, Fleet, Reply},
+    fleet::{Fleet, Mutation, Reply},
     planner::{self, Plan, Sightings, Successors},
 };
 use raft::{RaftStatus, Role};
@@ -53,7 +53,7 @@ pub(crate) async fn run(context: Arc<Context>, link: Link, distribution: Arc<Dis
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
-            elected = status.wait_for(|now| now.role == Role::Leader) => if elected.is_err() { return },
+            elected = status.wait_for(|status| status.role == Role::Leader) => if elected.is_err() { return },
         }
         // The local role may be stale, so a quorum must confirm it.
         if !link.node().confirm_leader(Duration::from_secs(2)).await {
@@ -97,23 +97,23 @@ async fn plan(task: Task, link: &Link, leadership: &Leadership) {
             return;
         }
         let fleet = state.borrow_and_update().clone();
-        let Plan { acts, mut wake, successors, .. } = decide(link, leadership, &fleet);
+        let Plan { mutations, mut wake, successors, .. } = decide(link, leadership, &fleet);
         link.set_successors(successors);
-        let throttle = Throttle::of(&fleet);
+        let throttle = Throttle::after_scan(&fleet);
         drop(fleet);
         let mut error = None;
-        for act in acts {
-            // After a stall, hundreds of hosts are silent but report again before their act is proposed. Each would
-            // cost two log entries and count as out of service in between. The rest of the plan also assumed that this
-            // host is silent, and its report has already triggered a new plan.
-            if matches!(&act, Act::Silent { host } if !leadership.is_silent(host)) {
+        for mutation in mutations {
+            // After a stall, hundreds of hosts may look silent, but report again before their `MarkSilent` is proposed.
+            // Marking such a host would cost two log entries, and it would count as out of service in between. Drop the
+            // rest of the plan too: it assumed that the host is silent, and the report has already triggered a new plan.
+            if matches!(&mutation, Mutation::MarkSilent { host } if !leadership.is_silent(host)) {
                 break;
             }
-            if let Some(pause) = retry_at(&refused, &act) {
-                wake = wake.into_iter().chain([pause]).min();
+            if let Some(retry_time) = retry_at(&refused, &mutation) {
+                wake = wake.into_iter().chain([retry_time]).min();
                 continue;
             }
-            if let Err(why) = propose(link, act, &mut refused).await {
+            if let Err(why) = propose(link, mutation, &mut refused).await {
                 error = Some(why);
                 wake = wake.into_iter().chain([clock::now() + UNCOMMITTED_PAUSE]).min();
             }
@@ -133,7 +133,7 @@ async fn wait<A>(
     tokio::select! {
         _ = state.changed() => (),
         // The status changes with each heartbeat; only the loss of leadership matters here.
-        _ = status.wait_for(|now| now.role != Role::Leader) => (),
+        _ = status.wait_for(|status| status.role != Role::Leader) => (),
         () = replan.notified() => (),
         () = clock::sleep_until(wake) => (),
     }
@@ -142,7 +142,7 @@ async fn wait<A>(
 fn decide(link: &Link, leadership: &Leadership, fleet: &Fleet) -> Plan {
     // Read the windows before taking the lock, because looking up a time zone may read a file.
     let windows: Vec<_> =
-        planner::wanted_windows(fleet).into_iter().map(|it| (it, gates::sight_window(it))).collect();
+        planner::wanted_windows(fleet).into_iter().map(|it| (it, gates::read_window(it))).collect();
     let now = clock::now();
     let planned = leadership.update(|LeaderState { sightings, holds, .. }| {
         sightings.set_voters(link.host().clone(), link.voter_hosts());
@@ -151,7 +151,7 @@ fn decide(link: &Link, leadership: &Leadership, fleet: &Fleet) -> Plan {
             sightings.record_window(window, reading, now);
         }
         let mut plan = planner::plan(fleet, sightings, now);
-        sightings.time(&plan.holds, now);
+        sightings.time_holds(&plan.holds, now);
         *holds = std::mem::take(&mut plan.holds);
         plan
     });
@@ -162,19 +162,19 @@ fn decide(link: &Link, leadership: &Leadership, fleet: &Fleet) -> Plan {
 /// planner shows in the log without causing a busy loop.
 type RefusedPlans = BTreeMap<ServiceName, (Revision, Timestamp)>;
 
-fn retry_at(refused: &RefusedPlans, act: &Act) -> Option<Timestamp> {
-    let Act::Plan { service, planned_at, .. } = act else { return None };
+fn retry_at(refused: &RefusedPlans, mutation: &Mutation) -> Option<Timestamp> {
+    let Mutation::Plan { service, planned_at, .. } = mutation else { return None };
     let (revision, until) = refused.get(service)?;
     (revision == planned_at && clock::now() < *until).then_some(*until)
 }
 
 /// Fails if the command was not committed.
-async fn propose(link: &Link, act: Act, refused: &mut RefusedPlans) -> Result<(), String> {
-    let plan = match &act {
-        Act::Plan { service, planned_at, steps } => Some((service.clone(), *planned_at, steps.clone())),
+async fn propose(link: &Link, mutation: Mutation, refused: &mut RefusedPlans) -> Result<(), String> {
+    let plan = match &mutation {
+        Mutation::Plan { service, planned_at, steps } => Some((service.clone(), *planned_at, steps.clone())),
         _ => None,
     };
-    let command = link.command(act);
+    let command = link.command(mutation);
     match link.propose_locally(&command, PROPOSAL_TIMEOUT).await {
         Ok((_, Reply::Planned(results))) => {
             let Some((service, planned_at, steps)) = plan else { return Ok(()) };

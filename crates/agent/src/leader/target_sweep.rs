@@ -50,21 +50,22 @@ impl Periodic for Sweep {
 
     async fn run_once(&mut self) -> Result<(), String> {
         let fleet = self.link.node().state().borrow().clone();
-        let (mut gone, groups) =
-            (terminated_addresses(&fleet), groups(&fleet, &self.leadership.profiles(&fleet)));
-        // A new leader learns the groups as the hosts report.
+        let mut terminated = terminated_addresses(&fleet);
+        let groups = groups(&fleet, &self.leadership.profiles(&fleet));
+        // A new leader learns of target groups gradually, as hosts report. Start over whenever a new group appears.
         if !groups.is_subset(&self.groups) {
             self.checks.clear();
         }
         self.groups.clone_from(&groups);
-        gone.retain(|ip| self.checks.get(ip).is_none_or(|count| *count < MAX_CHECKS));
-        if gone.is_empty() || groups.is_empty() {
+        terminated.retain(|ip| self.checks.get(ip).is_none_or(|count| *count < MAX_CHECKS));
+        if terminated.is_empty() || groups.is_empty() {
             return Ok(());
         }
         let remaining =
-            sweep(&*self.balancer, &groups, &gone).await.map_err(|error| Chain(&error).to_string())?;
-        for ip in gone {
-            let (prefix, count) = (format!("{ip}:"), self.checks.entry(ip).or_default());
+            sweep(&*self.balancer, &groups, &terminated).await.map_err(|error| Chain(&error).to_string())?;
+        for ip in terminated {
+            let prefix = format!("{ip}:");
+            let count = self.checks.entry(ip).or_default();
             let targets: Vec<&String> =
                 remaining.iter().filter(|target| target.starts_with(&prefix)).collect();
             *count = if targets.is_empty() { MAX_CHECKS } else { *count + 1 };
@@ -76,15 +77,17 @@ impl Periodic for Sweep {
     }
 }
 
-/// Deregisters in each group; returns the targets that are not unhealthy.
+/// Deregisters the unhealthy targets at the `terminated` addresses in each group. Returns the targets at those
+/// addresses that stay registered.
 async fn sweep(
     balancer: &dyn BalancerGroups,
     groups: &BTreeSet<(String, u16)>,
-    gone: &BTreeSet<IpAddr>,
+    terminated: &BTreeSet<IpAddr>,
 ) -> Result<Vec<String>, ports::Fault> {
     let mut all_remaining = Vec::new();
     for (group, port) in groups {
-        let ports::balancer::Swept { deregistered, remaining } = balancer.sweep(group, *port, gone).await?;
+        let ports::balancer::SweepResult { deregistered, remaining } =
+            balancer.sweep(group, *port, terminated).await?;
         if !deregistered.is_empty() {
             info!(group, targets = deregistered.join(", "), "deregistered targets of terminated hosts");
         }
@@ -105,10 +108,13 @@ fn groups(fleet: &Fleet, profiles: &HostProfiles) -> BTreeSet<(String, u16)> {
     let mut groups = BTreeSet::new();
     for (host, record) in fleet.present() {
         let Some(profile) = profiles.0.get(host) else { continue };
-        for (service, here) in &record.services {
-            for (arn, port) in profile.applied_balancer(service, here).into_iter().flat_map(target_groups_in)
+        for (service, host_service) in &record.services {
+            for (arn, port) in
+                profile.applied_balancer(service, host_service).into_iter().flat_map(target_groups_in)
             {
-                groups.extend(here.overlap.port.into_iter().chain([port]).map(|port| (arn.clone(), port)));
+                groups.extend(
+                    host_service.overlap.port.into_iter().chain([port]).map(|port| (arn.clone(), port)),
+                );
             }
         }
     }

@@ -32,29 +32,29 @@ async fn enrol(link: &Link, host: &HostId) {
     let enrolment = Enrolment {
         host: host.clone(),
         state: host.to_string(),
-        address: link.me(),
+        address: link.own_address(),
         zone: None,
         declares: BTreeMap::from([("web".parse().unwrap(), declared)]),
         level: SUPPORTED_LEVEL,
-        obeyed: None,
+        ledger_incarnation: None,
         migrated: Default::default(),
         migrated_before: Default::default(),
         holdings: Default::default(),
         system: None,
     };
-    link.propose(Act::Enrol(enrolment), TEST_TIMEOUT).await.unwrap();
+    link.propose(Mutation::Enrol(enrolment), TEST_TIMEOUT).await.unwrap();
 }
 
 #[tokio::test]
 async fn host_that_reports_before_the_proposal_is_not_marked_silent() {
     let dir = tempfile::TempDir::new().unwrap();
     let (link, _offline) = two_nodes(dir.path()).await;
-    let [gone, back]: [HostId; 2] = ["h1", "h2"].map(|host| host.parse().unwrap());
-    enrol(&link, &gone).await;
-    enrol(&link, &back).await;
+    let [silent_host, live_host]: [HostId; 2] = ["h1", "h2"].map(|host| host.parse().unwrap());
+    enrol(&link, &silent_host).await;
+    enrol(&link, &live_host).await;
     let mut state = link.node().state();
-    // The timeout is nearly the machine's uptime: both hosts are silent now, and one that reports stays live for the
-    // whole test.
+    // The silence timeout is one second less than the machine's uptime, and both hosts were last seen at boot. So both
+    // count as silent now, while a host that reports stays live for the rest of the test.
     let mut sightings = Sightings::new(clock::now().since(Timestamp(1000)), Timestamp(0));
     sightings.observe(&state.borrow(), Timestamp(0));
     let leadership = Leadership::default();
@@ -63,9 +63,9 @@ async fn host_that_reports_before_the_proposal_is_not_marked_silent() {
     let planning =
         Tasks::new(watch::Sender::default()).run("planner".into(), |task| plan(task, &link, &leadership));
     tokio::pin!(planning);
-    assert!((&mut planning).now_or_never().is_none(), "the plan's first act should be in flight");
-    leadership.record_report(&back, ServiceReports::new(), HostProfile::new(String::new(), &[], None));
-    // The level is raised after all `Silent` acts.
+    assert!((&mut planning).now_or_never().is_none(), "the plan's first mutation should be in flight");
+    leadership.record_report(&live_host, ServiceReports::new(), HostProfile::new(String::new(), &[], None));
+    // The planner raises the fleet level after all `Silent` mutations, so the new level shows that they are done.
     let raised = timeout(TEST_TIMEOUT, state.wait_for(|fleet| fleet.level == SUPPORTED_LEVEL));
     let fleet = tokio::select! {
         raised = raised => raised.unwrap().unwrap().clone(),
@@ -74,7 +74,7 @@ async fn host_that_reports_before_the_proposal_is_not_marked_silent() {
     let is_silent = |host| {
         fleet.hosts[host].services.values().all(|service| service.availability == Availability::Unknown)
     };
-    assert_eq!((is_silent(&gone), is_silent(&back)), (true, false));
+    assert_eq!((is_silent(&silent_host), is_silent(&live_host)), (true, false));
     link.node().halt().await;
 }
 
@@ -87,8 +87,8 @@ async fn an_uncommitted_plan_is_retried_without_a_state_change() {
 
     // The host sends no reports, so the planner proposes `Silent`. By then there is no quorum to commit it.
     offline.store(true, Ordering::Release);
-    // Wait for the leader's lease to expire. A proposal accepted earlier would be committed later, which counts as a
-    // change.
+    // Wait for the leader's lease to expire. A proposal accepted during the lease would be committed once the quorum
+    // returns, and this test needs the state to stay unchanged.
     let status = link.node().status();
     let lease = Duration::from_secs(1);
     let lease_expired = async {

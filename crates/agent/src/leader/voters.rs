@@ -9,7 +9,7 @@ use std::{
 
 use model::{
     HostId,
-    fleet::{Act, Evidence, Fleet, Host},
+    fleet::{Evidence, Fleet, Host, Mutation},
     forming::{Candidate, replace_leaving_voters},
 };
 use ports::{Inventory, ListedState, fault::Chain};
@@ -37,12 +37,12 @@ pub(super) struct Voters {
     inventory: Arc<dyn Inventory>,
     leadership: Leadership,
     /// Nodes that did not catch up, and since when.
-    behind: BTreeMap<NodeId, Instant>,
+    lagging: BTreeMap<NodeId, Instant>,
 }
 
 impl Voters {
     pub(super) fn new(link: Link, inventory: Arc<dyn Inventory>, leadership: Leadership) -> Self {
-        Self { link, inventory, leadership, behind: BTreeMap::new() }
+        Self { link, inventory, leadership, lagging: BTreeMap::new() }
     }
 }
 
@@ -51,15 +51,15 @@ impl Periodic for Voters {
     const INTERVAL: Duration = Duration::from_secs(1);
 
     async fn run_once(&mut self) -> Result<(), String> {
-        let Self { link, inventory, leadership, behind } = self;
+        let Self { link, inventory, leadership, lagging } = self;
         record_terminated_hosts(link, &**inventory).await;
         let fleet = link.node().state().borrow().clone();
         let status = link.node().status().borrow().clone();
-        link.peers().are(status.members().into_values().collect());
-        behind.retain(|_, since| since.elapsed() < SKIP_LAGGING_FOR);
-        adjust(link, &fleet, &status, leadership, behind).await.map_err(|error| {
+        link.peers().set_members(status.members().into_values().collect());
+        lagging.retain(|_, since| since.elapsed() < SKIP_LAGGING_FOR);
+        adjust(link, &fleet, &status, leadership, lagging).await.map_err(|error| {
             if let ChangeError::NotCaughtUp { node, .. } = &error {
-                behind.insert(node.clone(), Instant::now());
+                lagging.insert(node.clone(), Instant::now());
             }
             Chain(&error).to_string()
         })
@@ -76,30 +76,33 @@ async fn record_terminated_hosts(link: &Link, inventory: &dyn Inventory) {
             return;
         }
     };
-    // While a fleet switches to TLS, a new host without TLS is admitted by its address.
-    link.peers().listed(ports::inventory::present(&listed));
+    // Keep the addresses current: while a fleet switches to TLS, a new host without TLS is admitted by its address.
+    link.peers().record_inventory(ports::inventory::present(&listed));
     let fleet = link.node().state().borrow().clone();
     let known: BTreeSet<&HostId> = listed.iter().map(|listed| &listed.host).collect();
     let with_keys = fleet.keyring.keys.values().filter_map(|key| key.owner.host());
-    let ours: BTreeSet<&HostId> = fleet.present().map(|(host, _)| host).chain(with_keys).collect();
-    let unlisted = ours.iter().copied().filter(|host| !known.contains(host));
-    // A terminated host may drop out of the fleet's list while the inventory still knows that it is terminated.
+    let fleet_hosts: BTreeSet<&HostId> = fleet.present().map(|(host, _)| host).chain(with_keys).collect();
+    let unlisted = fleet_hosts.iter().copied().filter(|host| !known.contains(host));
+    // A terminated host may be missing from `listed`, although the inventory still knows its state if asked by name.
     let unlisted = inventory.terminated(&unlisted.cloned().collect()).await.unwrap_or_else(|error| {
         tracing::debug!(error = %Chain(&error), "cannot query the inventory for unlisted hosts");
         BTreeSet::new()
     });
-    let gone = listed.into_iter().filter(|listed| listed.state == ListedState::Terminated);
-    let gone: BTreeSet<HostId> =
-        gone.map(|listed| listed.host).chain(unlisted).filter(|host| ours.contains(host)).collect();
-    if gone.is_empty() {
+    let terminated = listed.into_iter().filter(|listed| listed.state == ListedState::Terminated);
+    let terminated: BTreeSet<HostId> = terminated
+        .map(|listed| listed.host)
+        .chain(unlisted)
+        .filter(|host| fleet_hosts.contains(host))
+        .collect();
+    if terminated.is_empty() {
         return;
     }
-    let gone = inventory.confirm_terminated(gone).await.unwrap_or_else(|error| {
+    let terminated = inventory.confirm_terminated(terminated).await.unwrap_or_else(|error| {
         tracing::debug!(error = %Chain(&error), "cannot confirm that hosts are terminated");
         BTreeSet::new()
     });
-    for host in gone {
-        let command = link.command(Act::Depart { host, evidence: Evidence::Terminated });
+    for host in terminated {
+        let command = link.command(Mutation::Depart { host, evidence: Evidence::Terminated });
         if let Err(redirect) = link.propose_locally(&command, CHANGE_TIMEOUT).await {
             tracing::debug!(why = redirect.why, "cannot record the departure of a host");
         }
@@ -107,14 +110,14 @@ async fn record_terminated_hosts(link: &Link, inventory: &dyn Inventory) {
 }
 
 /// Nodes that failed to catch up when they were to become voters, and since when.
-type Behind = BTreeMap<NodeId, Instant>;
+type LaggingNodes = BTreeMap<NodeId, Instant>;
 
 async fn adjust(
     link: &Link,
     fleet: &Fleet,
     status: &RaftStatus,
     leadership: &Leadership,
-    behind: &Behind,
+    lagging: &LaggingNodes,
 ) -> Result<(), ChangeError> {
     let nodes: BTreeMap<NodeId, (&HostId, SocketAddr)> = fleet
         .present()
@@ -138,8 +141,8 @@ async fn adjust(
         .present()
         .filter(|(host, record)| {
             let is_reachable = responsive.contains(*host);
-            let is_behind = by_host.get(host).is_some_and(|node| behind.contains_key(*node));
-            current.contains(*host) || (is_reachable && !is_behind && record.system_change().is_none())
+            let is_lagging = by_host.get(host).is_some_and(|node| lagging.contains_key(*node));
+            current.contains(*host) || (is_reachable && !is_lagging && record.system_change().is_none())
         })
         .map(|(host, record)| Candidate {
             host: host.clone(),
@@ -166,7 +169,8 @@ async fn adjust(
         return set_standby(link, status, standby.map(|(node, (_, address))| (node, *address))).await;
     }
     // With TLS, members reject Raft messages from a host that has left, so a leader that removed itself could not hand
-    // over. Let its successor remove it instead, unless the successor might be leaving too.
+    // over leadership afterwards. Hand over first, and let the new leader remove this node. This applies only if no
+    // other voter is leaving, because that voter might become the new leader.
     if !status.changing && voters.difference(&wanted).eq([&status.node]) {
         match link.node().transfer_leadership(TRANSFER_TIMEOUT).await {
             Ok(_) => return Ok(()),
@@ -185,8 +189,8 @@ async fn adjust(
     Ok(())
 }
 
-/// Drops leaving hosts that have no replacement if the remaining voters alone would not be a majority. Otherwise the
-/// cluster could commit nothing once those machines are gone.
+/// Removes the leaving hosts from `chosen` if the staying voters alone would not be a majority of it. Otherwise the
+/// cluster could commit nothing once the leaving hosts are gone. (`chosen` has only those that lack a replacement.)
 fn protect_majority(
     chosen: BTreeSet<HostId>,
     leaving: &BTreeSet<HostId>,
@@ -200,7 +204,7 @@ fn protect_majority(
 /// Whether all of the host's services are drained, which suggests that the machine is about to be removed.
 fn is_drained(host: &Host) -> bool {
     let mut services = host.services.iter().filter(|(name, _)| !name.is_system()).peekable();
-    services.peek().is_some() && services.all(|(_, here)| here.parked.is_some())
+    services.peek().is_some() && services.all(|(_, host_service)| host_service.parked.is_some())
 }
 
 /// The hosts that hold a vote. Founders that have yet to enrol count too, or the cluster would get too many voters.
@@ -230,8 +234,8 @@ async fn update_addresses(
     Ok(())
 }
 
-/// Keeps `standby` as the only learner: it has a copy of a sole voter's log. Other learners exist only to become voters,
-/// and follow a member like any other host once they are removed.
+/// Makes `standby` the only learner. A cluster with one voter uses a standby to keep a second copy of the log. Other
+/// learners exist only to become voters. Once removed, they get their updates from a member, like any other host.
 async fn set_standby(
     link: &Link,
     status: &RaftStatus,
@@ -275,8 +279,8 @@ mod tests {
             ("h1", "", "", "h1"),
         ] {
             let silent = hosts(silent);
-            let found = protect_majority(hosts(chosen), &hosts(leaving), |host| !silent.contains(host));
-            assert_eq!(found, hosts(voters), "{chosen} without {leaving}");
+            let actual = protect_majority(hosts(chosen), &hosts(leaving), |host| !silent.contains(host));
+            assert_eq!(actual, hosts(voters), "{chosen} without {leaving}");
         }
     }
 }

@@ -24,7 +24,7 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The current addresses of the other hosts.
 #[derive(Debug, Default)]
 pub(crate) struct AddressChanges {
-    /// The members' addresses from before the move.
+    /// The members' addresses as recorded before this host's address changed.
     old: BTreeSet<SocketAddr>,
     listed: BTreeMap<HostId, SocketAddr>,
 }
@@ -60,10 +60,10 @@ impl AddressChanges {
 }
 
 /// Records that this host is enrolled at its current address.
-pub(crate) fn note_enrolled(context: &Context) {
-    let now = context.settings.agent.advertise;
-    if enrolled_at(context) != Some(now)
-        && let Err(error) = state_file::write(&file(context), &now)
+pub(crate) fn record_enrolled(context: &Context) {
+    let current = context.settings.agent.advertise;
+    if enrolled_at(context) != Some(current)
+        && let Err(error) = state_file::write(&file(context), &current)
     {
         warn!(error = %Chain(&error), "cannot save this host's address");
     }

@@ -1,4 +1,4 @@
-//! Saves the checkpoints of this host's services, and reads what the host can offer to a new cluster.
+//! Saves the checkpoints of this host's services, and reads its holdings: the state that a new cluster can adopt.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -21,45 +21,47 @@ use crate::{context::Context, tasks::Task};
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
-struct Saved {
+struct CheckpointFile {
     /// The last cluster that knew this host's services, if its id is known.
     cluster: Option<ClusterId>,
     services: BTreeMap<ServiceName, Checkpoint>,
 }
 
 /// A damaged file counts as missing, because the ledgers have the most important facts too.
-fn load(context: &Context) -> Option<Saved> {
+fn load(context: &Context) -> Option<CheckpointFile> {
     state_file::read(&context.state.checkpoints()).unwrap_or_else(|_| {
         warn!(file = %context.state.checkpoints().display(), "cannot read the checkpoints; they will be replaced");
         None
     })
 }
 
-/// Protects what this host has from an earlier cluster. Call it before the host first opens a cluster's log.
+/// Preserves the secrets and holdings that this host has from an earlier cluster, so that the new cluster can adopt
+/// them. Call it before the host first opens a cluster's log.
 pub(super) fn prepare_to_join(context: &Context) -> Result<(), FileError> {
     let settings = context.configuration.settings();
-    // These may be added again later.
+    // Include services that were removed from the configuration, because they may be added again later.
     let unconfigured = host::orphans::removed(&settings).filter_map(|(name, _)| name.parse().ok());
     for name in settings.services.keys().cloned().chain(unconfigured) {
-        let kept = Store::of(context.state.path(), &name).keep_until_granted();
-        kept.map_err(|source| FileError::Write { path: context.state.service_path(&name), source })?;
+        let result = Store::of(context.state.path(), &name).keep_until_granted();
+        result.map_err(|source| FileError::Write { path: context.state.service_path(&name), source })?;
     }
     if load(context).is_none() && !holdings(context)?.is_empty() {
-        state_file::write_private(&context.state.checkpoints(), &Saved::default())?;
+        state_file::write_private(&context.state.checkpoints(), &CheckpointFile::default())?;
     }
     Ok(())
 }
 
-/// Records the cluster of a host that an older agent has run, so that the host recognises it after a reset.
+/// Records the current cluster if there is no checkpoint file, as after an upgrade from an older agent. The host needs
+/// the record to recognise its cluster after `reset-cluster`.
 pub(super) fn record_cluster(context: &Context, cluster: &ClusterId) {
     if load(context).is_none() {
-        let saved = Saved { cluster: Some(cluster.clone()), ..Saved::default() };
-        // `save` repeats the write, and reports its failure.
+        let saved = CheckpointFile { cluster: Some(cluster.clone()), ..CheckpointFile::default() };
+        // Ignore the error: the `save` task writes the file again, and reports a failure.
         let _ = state_file::write_private(&context.state.checkpoints(), &saved);
     }
 }
 
-/// This host's holdings, unless `cluster` has had them already.
+/// The holdings to send to `cluster` on enrolment. Empty if that cluster has already received them.
 pub(super) fn holdings_for(
     context: &Context,
     cluster: &ClusterId,
@@ -75,15 +77,16 @@ pub(super) fn holdings(context: &Context) -> Result<BTreeMap<ServiceName, Holdin
     let mut all = BTreeMap::new();
     for name in context.configuration.settings().services.keys() {
         let path = context.state.service_path(name);
-        let mut held = Holdings::of_service(&ledger::load(&path)?, saved.remove(name));
-        let added = Store::of(context.state.path(), name).add_to(&mut held, clock::wall());
+        let mut service_holdings = Holdings::of_service(&ledger::load(&path)?, saved.remove(name));
+        let added = Store::of(context.state.path(), name).add_to(&mut service_holdings, clock::wall());
         added.map_err(|source| FileError::Read { path, source })?;
-        all.insert(name.clone(), held);
+        all.insert(name.clone(), service_holdings);
     }
     let system = ServiceName::system();
-    let held = Holdings::of_system(&host::system::load_ledger(context.state.path())?, saved.remove(&system));
-    all.insert(system, held);
-    all.retain(|_, held| !held.is_empty());
+    let service_holdings =
+        Holdings::of_system(&host::system::load_ledger(context.state.path())?, saved.remove(&system));
+    all.insert(system, service_holdings);
+    all.retain(|_, service_holdings| !service_holdings.is_empty());
     Ok(all)
 }
 
@@ -114,9 +117,10 @@ pub(super) async fn save(
     }
 }
 
-impl Saved {
+impl CheckpointFile {
     fn updated(&self, cluster: &ClusterId, assignment: &Assignment) -> Self {
-        // The cluster has this host's holdings only once it knows its services.
+        // An assignment without services may mean that the cluster has not adopted this host's holdings yet, so keep
+        // the saved checkpoints. The exception is a removal by the cluster that they came from.
         if assignment.services.is_empty()
             && (assignment.removals.is_empty() || self.cluster.as_ref() != Some(cluster))
         {

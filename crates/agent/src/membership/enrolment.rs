@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use model::{
     ServiceName,
     fleet::{
-        Act, Assignment, Declaration, Enrolment, LEVEL_3, LEVEL_4, LEVEL_5, Refusal, Reply, UnsupportedLevel,
-        supported_level,
+        Assignment, Declaration, Enrolment, LEVEL_3, LEVEL_4, LEVEL_5, Mutation, Refusal, Reply,
+        UnsupportedLevel, supported_level,
     },
     host::Ledger,
 };
@@ -41,7 +41,7 @@ async fn own_zone(context: &Context) -> Option<String> {
     }
 }
 
-async fn zone_changes(context: &Context, enrolled: Option<String>) {
+async fn wait_for_zone_change(context: &Context, enrolled: Option<String>) {
     while own_zone(context).await == enrolled {
         tokio::time::sleep(ZONE_INTERVAL).await;
     }
@@ -49,32 +49,32 @@ async fn zone_changes(context: &Context, enrolled: Option<String>) {
 
 pub(super) fn enrolment(
     context: &Context,
-    declares: BTreeMap<ServiceName, Declaration>,
+    declarations: BTreeMap<ServiceName, Declaration>,
     zone: Option<String>,
 ) -> Result<Enrolment, FileError> {
     let Context { settings, state, .. } = context;
     let read = |name: &ServiceName| Ok((name.clone(), ledger::load(&state.service_path(name))?));
     let ledgers: BTreeMap<ServiceName, Ledger> =
-        declares.keys().map(read).collect::<Result<_, FileError>>()?;
-    let before = ledgers.iter().filter(|(_, ledger)| !ledger.migrated_before.is_empty());
-    let before =
-        before.map(|(name, ledger)| (name.clone(), ledger.migrated_before.iter().cloned().collect()));
+        declarations.keys().map(read).collect::<Result<_, FileError>>()?;
+    let earlier_migrations = ledgers.iter().filter(|(_, ledger)| !ledger.migrated_before.is_empty());
+    let earlier_migrations = earlier_migrations
+        .map(|(name, ledger)| (name.clone(), ledger.migrated_before.iter().cloned().collect()));
     let migrated = ledgers.iter().filter_map(|(name, ledger)| Some((name.clone(), ledger.migrated()?)));
     let system_fence = host::system::load_ledger(state.path())?.fence();
     Ok(Enrolment {
         host: settings.agent.host.clone(),
-        state: state.state().simple().to_string(),
+        state: state.uuid().simple().to_string(),
         address: settings.agent.advertise,
         zone,
-        declares,
+        declares: declarations,
         level: supported_level(),
-        obeyed: ledgers
+        ledger_incarnation: ledgers
             .values()
-            .filter_map(Ledger::obeyed)
+            .filter_map(Ledger::newest_incarnation)
             .chain(system_fence.map(|it| it.incarnation))
             .max(),
         migrated: migrated.collect(),
-        migrated_before: before.collect(),
+        migrated_before: earlier_migrations.collect(),
         system: settings.system.as_ref().map(crate::system::declaration),
         holdings: BTreeMap::new(),
     })
@@ -94,19 +94,19 @@ fn without_services(enrolment: Enrolment) -> Enrolment {
 }
 
 /// Returns when this host's declarations differ from `declared`.
-async fn declarations_change(
+async fn wait_for_new_declarations(
     context: &Context,
     declared: &BTreeMap<ServiceName, Declaration>,
     running: &mut watch::Receiver<RunningServices>,
-    mut assigned: watch::Receiver<Arc<Assignment>>,
+    mut assignments: watch::Receiver<Arc<Assignment>>,
 ) {
     let mut reloads = context.configuration.reloads();
     while services::declarations(context, &running.borrow_and_update()) == *declared {
         tokio::select! {
             Ok(()) = running.changed() => (),
             Ok(()) = reloads.changed() => (),
-            // A push may follow an edit immediately.
-            Ok(()) = assigned.changed() => (),
+            // Also check on each new assignment, because a push may immediately follow an edit of the configuration.
+            Ok(()) = assignments.changed() => (),
             () = host::clock::tick(FILES_INTERVAL) => (),
         }
     }
@@ -119,34 +119,35 @@ pub(crate) async fn enrol(
     context: Arc<Context>,
     link: Link,
     mut running: watch::Receiver<RunningServices>,
-    mut assigned: watch::Receiver<Arc<Assignment>>,
+    mut assignments: watch::Receiver<Arc<Assignment>>,
     enrolled: watch::Sender<bool>,
 ) {
     let failed = &context.failed;
     loop {
         let zone = own_zone(&context).await;
-        let declares = services::declarations(&context, &running.borrow_and_update());
+        let declarations = services::declarations(&context, &running.borrow_and_update());
         let with_holdings =
-            |own| Ok(Enrolment { holdings: checkpoints::holdings_for(&context, link.cluster())?, ..own });
-        let enrolment = match enrolment(&context, declares.clone(), zone.clone()).and_then(with_holdings) {
+            |base| Ok(Enrolment { holdings: checkpoints::holdings_for(&context, link.cluster())?, ..base });
+        let enrolment = match enrolment(&context, declarations.clone(), zone.clone()).and_then(with_holdings)
+        {
             Ok(enrolment) => enrolment,
             Err(error) => return drop(failed.send_replace(Some(Chain(&error).to_string()))),
         };
         let awaits_adoption = !enrolment.holdings.is_empty()
             && context.predecessors.is_empty()
-            && assigned.borrow().level < LEVEL_5;
+            && assignments.borrow().level < LEVEL_5;
         let enrolment = if awaits_adoption { without_services(enrolment) } else { enrolment };
-        // Below these levels, the fleet drops these fields.
-        let fields = declares
+        // The fleet ignores each of these fields below the given level, so enrol again once it reaches that level.
+        let fields = declarations
             .values()
             .flat_map(|it| [(it.notifies, LEVEL_4), (it.beside_fallback || it.declines_jobs, LEVEL_5)]);
-        let dropped = fields.filter(|(is_set, level)| *is_set && assigned.borrow().level < *level);
+        let dropped = fields.filter(|(is_set, level)| *is_set && assignments.borrow().level < *level);
         let awaited_level = dropped.map(|(_, level)| level).min();
-        let answer = link.propose(Act::Enrol(enrolment), Duration::from_secs(5)).await;
+        let answer = link.propose(Mutation::Enrol(enrolment), Duration::from_secs(5)).await;
         task.record(answer.as_ref().err());
         match answer {
-            Ok((_, Reply::Refused(Refusal::AgentTooOld { knows, at, .. }))) => {
-                failed.send_replace(Some(UnsupportedLevel { knows, at }.to_string()));
+            Ok((_, Reply::Refused(Refusal::AgentTooOld { supported, current: required, .. }))) => {
+                failed.send_replace(Some(UnsupportedLevel { supported, current: required }.to_string()));
                 return;
             }
             Ok((_, Reply::Refused(refusal))) => {
@@ -158,32 +159,34 @@ pub(crate) async fn enrol(
                 enrolled.send_replace(true);
                 info!("{AWAITS_ADOPTION}");
                 task.record(Some(AWAITS_ADOPTION));
-                let is_ready = |now: &Arc<Assignment>| {
-                    now.level >= LEVEL_5 || now.needs_enrolment(link.proposer(), revision)
+                let is_ready = |assignment: &Arc<Assignment>| {
+                    assignment.level >= LEVEL_5 || assignment.needs_enrolment(link.proposer(), revision)
                 };
-                if assigned.wait_for(is_ready).await.is_err() {
+                if assignments.wait_for(is_ready).await.is_err() {
                     return;
                 }
                 continue;
             }
             Ok((revision, _)) => {
                 enrolled.send_replace(true);
-                let backs_up = |name| declares.get(&name).is_some_and(|it| it.backs_up);
-                let must_enrol_again = |now: &Arc<Assignment>| {
+                let backs_up = |name| declarations.get(&name).is_some_and(|it| it.backs_up);
+                let must_enrol_again = |assignment: &Arc<Assignment>| {
                     // Below level 3, the fleet dropped these parts of the enrolment.
-                    let lacks_backup = now.without_backup.iter().cloned().any(backs_up);
-                    let lacks_system =
-                        LEVEL_3 <= now.level && now.system.is_none() && context.settings.system.is_some();
-                    (revision <= now.revision && (lacks_backup || lacks_system))
-                        || awaited_level.is_some_and(|level| now.level >= level)
-                        || now.needs_enrolment(link.proposer(), revision)
+                    let lacks_backup = assignment.without_backup.iter().cloned().any(backs_up);
+                    let lacks_system = assignment.level >= LEVEL_3
+                        && assignment.system.is_none()
+                        && context.settings.system.is_some();
+                    (revision <= assignment.revision && (lacks_backup || lacks_system))
+                        || awaited_level.is_some_and(|level| assignment.level >= level)
+                        || assignment.needs_enrolment(link.proposer(), revision)
                 };
-                address_changes::note_enrolled(&context);
-                let changes = declarations_change(&context, &declares, &mut running, assigned.clone());
+                address_changes::record_enrolled(&context);
+                let changes =
+                    wait_for_new_declarations(&context, &declarations, &mut running, assignments.clone());
                 let is_running = tokio::select! {
-                    asked = async { assigned.wait_for(must_enrol_again).await.is_ok() } => asked,
+                    is_open = async { assignments.wait_for(must_enrol_again).await.is_ok() } => is_open,
                     () = changes => continue,
-                    () = zone_changes(&context, zone) => true,
+                    () = wait_for_zone_change(&context, zone) => true,
                 };
                 if !is_running {
                     return;

@@ -78,7 +78,7 @@ impl AgentHandle {
     /// Transfers leadership and aborts the membership's tasks. Services keep running.
     pub(crate) async fn shutdown(&self) {
         let Some(membership) = self.get() else { return };
-        // The fleet allows each start once, so the next agent could not make up for it.
+        // Let jobs finish starting. The fleet permits each start only once, so a restarted agent could not retry it.
         self.context.job_starts.close();
         let _ = tokio::time::timeout(JOB_START_GRACE, self.context.job_starts.wait()).await;
         membership.link.node().shutdown().await;
@@ -101,7 +101,7 @@ impl Membership {
 
     /// The addresses of the cluster's members, including this agent if it is one.
     pub(crate) fn members(&self) -> Vec<SocketAddr> {
-        let group = self.link.group();
+        let group = self.link.member_addresses();
         if group.is_empty() { self.link.peers().members().into_iter().collect() } else { group }
     }
 
@@ -113,7 +113,7 @@ impl Membership {
             return Status::permission_denied(format!("this agent belongs to cluster {ours}, not {theirs}"));
         }
         let mut refusal = Status::permission_denied(format!("cluster {theirs} was rebuilt as {ours}"));
-        Successor { succession, members: self.members() }.mark(&mut refusal);
+        Successor { succession, members: self.members() }.attach_to(&mut refusal);
         refusal
     }
 }

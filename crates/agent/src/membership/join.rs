@@ -88,17 +88,18 @@ async fn start_membership(context: Arc<Context>, cluster: ClusterId) -> Result<M
     let node = open_node(&context, &cluster).await?;
     info!(%cluster, node = %node.status().borrow().node, "started in the cluster");
     let deps = LinkDeps {
-        me: settings.agent.advertise,
+        own_address: settings.agent.advertise,
         peers: peers.clone(),
         connections: connections.clone(),
         on_successor: context.on_successor.clone(),
         leadership: leadership.clone(),
     };
     let link = Link::new(host.clone(), context.proposer.clone(), cluster, node.clone(), deps);
-    let (assign, assigned) = watch::channel(Arc::new(Assignment::default()));
+    let (assignment_sender, assignment_receiver) = watch::channel(Arc::new(Assignment::default()));
     let (set_enrolled, enrolled) = watch::channel(false);
     let mut tasks = JoinSet::new();
-    // In a fleet of two, this host may be a majority by itself, although the other one has taken over.
+    // In a fleet of two, this host may be the only voter, and could commit on its own even if the other host has
+    // rebuilt the cluster in the meantime. Block proposals until that has been checked.
     if is_restart && peers.members().len() == 2 {
         let guard = link.block_proposals().await;
         let check = survey::wait_if_replaced(context.clone(), link.cluster().clone());
@@ -108,38 +109,45 @@ async fn start_membership(context: Arc<Context>, cluster: ClusterId) -> Result<M
         });
     }
     tasks.spawn(runner.run("checkpoints".into(), |task| {
-        checkpoints::save(task, context.clone(), link.cluster().clone(), assigned.clone())
+        checkpoints::save(task, context.clone(), link.cluster().clone(), assignment_receiver.clone())
     }));
-    let moved = Arc::new(Notify::new());
-    let (roster, running) = watch::channel(RunningServices::new());
+    let status_changed = Arc::new(Notify::new());
+    let (running_sender, running) = watch::channel(RunningServices::new());
     let distribution = Distribution::new(context.clone(), link.clone());
-    tasks.spawn(
-        runner.run("spare releases".into(), |task| spares::run(task, distribution.clone(), assigned.clone())),
-    );
+    tasks.spawn(runner.run("spare releases".into(), |task| {
+        spares::run(task, distribution.clone(), assignment_receiver.clone())
+    }));
     tasks.spawn(runner.run("secrets".into(), |task| {
-        crate::secrets::run(task, context.clone(), link.clone(), assigned.clone())
+        crate::secrets::run(task, context.clone(), link.clone(), assignment_receiver.clone())
     }));
     let services = Services {
         distribution: distribution.clone(),
         context: context.clone(),
         link: link.clone(),
-        assignments: assigned.clone(),
-        moved: moved.clone(),
-        roster,
+        assignments: assignment_receiver.clone(),
+        status_changed: status_changed.clone(),
+        running_services: running_sender,
     };
     let started = services.clone().start()?;
     tasks.spawn(runner.run("services".into(), |_| started));
     tasks.spawn(runner.run("jobs".into(), |task| jobs::run(task, services.clone())));
     tasks.spawn(runner.run("system".into(), |_| crate::system::run(services)));
     tasks.spawn(runner.run("enrolment".into(), |task| {
-        enrolment::enrol(task, context.clone(), link.clone(), running.clone(), assigned.clone(), set_enrolled)
+        enrolment::enrol(
+            task,
+            context.clone(),
+            link.clone(),
+            running.clone(),
+            assignment_receiver.clone(),
+            set_enrolled,
+        )
     }));
-    tasks.spawn(notifications::warn_below_level(context.clone(), assigned.clone()));
+    tasks.spawn(notifications::warn_below_level(context.clone(), assignment_receiver.clone()));
     // The fleet rejects a second host with the same name, so this host must not act or report until it is enrolled.
     tasks.spawn(runner.run("launch hook".into(), |_| {
         after_enrolment(
             enrolled.clone(),
-            launch_hook::run(context.clone(), distribution.clone(), assigned.clone()),
+            launch_hook::run(context.clone(), distribution.clone(), assignment_receiver.clone()),
         )
     }));
     tasks.spawn(runner.repeat(FirstPolicies::new(context.clone(), link.clone())));
@@ -151,19 +159,19 @@ async fn start_membership(context: Arc<Context>, cluster: ClusterId) -> Result<M
                 context.clone(),
                 link.clone(),
                 distribution.clone(),
-                assigned,
+                assignment_receiver,
                 running.clone(),
                 |settings, message| Box::pin(notifications::send_from_host(settings, message)),
             ),
         )
     }));
     tasks.spawn(runner.run("assignments".into(), |_| {
-        after_enrolment(enrolled.clone(), assignments::assignments(link.clone(), assign))
+        after_enrolment(enrolled.clone(), assignments::assignments(link.clone(), assignment_sender))
     }));
     tasks.spawn(runner.run(status_reports::TASK.into(), |task| {
         after_enrolment(
             enrolled.clone(),
-            status_reports::send(task, context.clone(), link.clone(), running.clone(), moved),
+            status_reports::send(task, context.clone(), link.clone(), running.clone(), status_changed),
         )
     }));
     tasks.spawn(runner.run("raft watchdog".into(), |_| watch_node(node.clone(), context.failed.clone())));
@@ -171,7 +179,7 @@ async fn start_membership(context: Arc<Context>, cluster: ClusterId) -> Result<M
         runner.run("leadership".into(), |_| leader::run(context.clone(), link.clone(), distribution.clone())),
     );
     if let Some(trust) = &context.trust {
-        tasks.spawn(runner.run("keys".into(), |_| keys::keep(trust.clone(), link.clone())));
+        tasks.spawn(runner.run("keys".into(), |_| keys::maintain(trust.clone(), link.clone())));
     }
     let predecessors = context.predecessors.clone();
     Ok(Membership {
@@ -189,7 +197,7 @@ async fn start_membership(context: Arc<Context>, cluster: ClusterId) -> Result<M
 async fn open_node(context: &Context, cluster: &ClusterId) -> Result<Node<Fleet>, JoinError> {
     let Context { settings, state, connections, .. } = context;
     let timers = &settings.timers;
-    let node = node_id(&settings.agent.host, &state.state().simple().to_string());
+    let node = node_id(&settings.agent.host, &state.uuid().simple().to_string());
     let node = node.expect("a host name and a UUID make a valid node id");
     let timers = Timers {
         heartbeat: timers.heartbeat,
@@ -212,7 +220,8 @@ async fn open_node(context: &Context, cluster: &ClusterId) -> Result<Node<Fleet>
         ..Options::new(node, cluster.clone(), state.raft(cluster, !context.predecessors.is_empty()))
     };
     let opened = Node::open(options).await.map_err(|source| {
-        let (cluster, host) = (cluster.clone(), settings.agent.host.clone());
+        let cluster = cluster.clone();
+        let host = settings.agent.host.clone();
         match source {
             OpenError::Damaged { .. } | OpenError::Gone { .. } => {
                 JoinError::Lost { cluster, host, dir: state.path().to_owned(), source: source.into() }
@@ -229,10 +238,10 @@ async fn open_node(context: &Context, cluster: &ClusterId) -> Result<Node<Fleet>
 /// healthy.
 async fn watch_node(node: Node<Fleet>, failed: watch::Sender<Option<String>>) {
     let mut status = node.status();
-    let stopped = status.wait_for(|now| now.role == Role::Stopped).await;
-    let why = stopped.ok().and_then(|now| now.failure.clone());
+    let stopped = status.wait_for(|status| status.role == Role::Stopped).await;
+    let why = stopped.ok().and_then(|status| status.failure.clone());
     let why = why.map(|why| format!("the Raft node stopped: {why}"));
-    if let Some(why) = node.outgrown().map(str::to_owned).or(why) {
+    if let Some(why) = node.unsupported_reason().map(str::to_owned).or(why) {
         failed.send_replace(Some(why));
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use host::{clock, state_file::FileError};
 use model::{
     Revision,
-    fleet::{Act, Command, Enrolment, Fleet, supported_level},
+    fleet::{Command, Enrolment, Fleet, Mutation, supported_level},
 };
 
 use super::{checkpoints, enrolment::enrolment, handle::Membership};
@@ -14,14 +14,16 @@ use crate::{context::Context, services};
 /// The fleet that a new cluster would adopt from this host.
 pub(crate) fn adopt_own_host(context: &Context) -> Result<Fleet, FileError> {
     let settings = context.configuration.settings();
-    let declares = settings.services.iter().map(|(name, it)| (name.clone(), services::declaration(it, it)));
-    let own = enrolment(context, declares.collect(), None)?;
-    let act = Act::Enrol(Enrolment { holdings: checkpoints::holdings(context)?, system: None, ..own });
+    let declarations =
+        settings.services.iter().map(|(name, it)| (name.clone(), services::declaration(it, it)));
+    let base = enrolment(context, declarations.collect(), None)?;
+    let mutation =
+        Mutation::Enrol(Enrolment { holdings: checkpoints::holdings(context)?, system: None, ..base });
     let mut fleet = Fleet::default();
     fleet.level = supported_level();
     fleet.apply(
         Revision::default(),
-        &Command { proposer: String::new(), sequence: 0, at: clock::wall(), act },
+        &Command { proposer: String::new(), sequence: 0, at: clock::wall(), mutation },
     );
     Ok(fleet)
 }
@@ -36,9 +38,11 @@ pub(crate) fn local_view(context: &Context, membership: &Membership) -> Result<F
         service.migrations.clear();
         service.contract = None;
     }
-    for (name, here) in fleet.hosts.values_mut().flat_map(|host| &mut Arc::make_mut(host).services) {
-        if let Some(seen) = running.get(name).and_then(|service| service.exit.seen.borrow().clone()) {
-            here.availability = seen.availability;
+    for (name, host_service) in fleet.hosts.values_mut().flat_map(|host| &mut Arc::make_mut(host).services) {
+        if let Some(sighting) =
+            running.get(name).and_then(|service| service.drainable.sighting.borrow().clone())
+        {
+            host_service.availability = sighting.availability;
         }
     }
     Ok(fleet)

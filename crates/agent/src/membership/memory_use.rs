@@ -22,7 +22,7 @@ pub(super) struct MemoryUse {
 
 impl MemoryUse {
     /// The sum over the running instances that have been measured.
-    pub(super) fn of(&self, health: &Health) -> Option<u64> {
+    pub(super) fn total_bytes(&self, health: &Health) -> Option<u64> {
         pids(health).filter_map(|pid| self.last.get(&pid).copied()).reduce(u64::saturating_add)
     }
 

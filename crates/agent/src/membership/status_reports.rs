@@ -16,7 +16,7 @@ use crate::{
     context::Context,
     leader::CHANNEL_TASK_PREFIX,
     notifications,
-    services::{self, Running, RunningServices},
+    services::{self, RunningService, RunningServices},
     tasks::{Periodic as _, Task, Tasks},
     trust::{certificates::CertificateReload, roles},
 };
@@ -32,10 +32,11 @@ const FAILING_NOTICE_AFTER: Duration = Duration::from_secs(300);
 /// Notices about background tasks that keep failing. `status` shows the errors of channels elsewhere.
 fn task_notices(tasks: &Tasks) -> impl Iterator<Item = String> + use<> {
     let failing = tasks.statuses().into_iter().filter(|task| {
-        // A failing receiver appears at once, because no notification can report it. So do unusable certificates.
+        // Two failures are shown without delay: unusable certificates, and a failing notification receiver, which no
+        // notification could report.
         task.name.starts_with(notifications::TASK_PREFIX)
             || task.name == CertificateReload::NAME
-            || (FAILING_NOTICE_AFTER <= task.failing_for() && !task.name.starts_with(CHANNEL_TASK_PREFIX))
+            || (task.failing_for() >= FAILING_NOTICE_AFTER && !task.name.starts_with(CHANNEL_TASK_PREFIX))
     });
     failing.filter_map(|task| {
         Some(format!(
@@ -46,14 +47,14 @@ fn task_notices(tasks: &Tasks) -> impl Iterator<Item = String> + use<> {
     })
 }
 
-fn own_profile(context: &Context, roster: &RunningServices) -> HostProfile {
-    let (settings, credentials) =
-        (context.configuration.settings(), context.trust.as_ref().map(|trust| &trust.credentials));
+fn own_profile(context: &Context, running_services: &RunningServices) -> HostProfile {
+    let settings = context.configuration.settings();
+    let credentials = context.trust.as_ref().map(|trust| &trust.credentials);
     let names = settings.services.keys().cloned().chain([ServiceName::system()]);
     let signed = names.filter(|name| settings.release_rules(name).is_some_and(|it| it.signatures.is_some()));
-    let notices = services::notices(context, roster).into_iter().chain(context.inventory.notice());
+    let notices = services::notices(context, running_services).into_iter().chain(context.inventory.notice());
     let balancer =
-        |it: &Running| it.table.settings.balancer.as_ref().map(adapters::declared).unwrap_or_default();
+        |it: &RunningService| it.table.settings.balancer.as_ref().map(adapters::declared).unwrap_or_default();
     let (on_disk, _) = context.configuration.on_disk();
     let digest = |(name, service): (&ServiceName, _)| Some((name.clone(), host::variables_digest(service)?));
     HostProfile {
@@ -64,9 +65,9 @@ fn own_profile(context: &Context, roster: &RunningServices) -> HostProfile {
         expiries: credentials.map(tls::Credentials::expiries).unwrap_or_default(),
         signed_services: signed.map(|name| name.to_string()).collect(),
         notify_targets: settings.notify.keys().cloned().collect(),
-        applied_balancers: roster.iter().map(|(name, it)| (name.clone(), balancer(it))).collect(),
+        applied_balancers: running_services.iter().map(|(name, it)| (name.clone(), balancer(it))).collect(),
         variables: on_disk.settings.services.iter().filter_map(digest).collect(),
-        silent_balancers: services::silent_balancers(context, roster),
+        silent_balancers: services::silent_balancers(context, running_services),
     }
 }
 
@@ -75,29 +76,32 @@ pub(crate) async fn send(
     context: Arc<Context>,
     link: Link,
     running: watch::Receiver<RunningServices>,
-    moved: Arc<Notify>,
+    status_changed: Arc<Notify>,
 ) {
-    let (interval, mut reloads) = (context.settings.timers.sighting, context.configuration.reloads());
-    let (mut profile, mut checked_at) = (HostProfile::default(), None);
+    let interval = context.settings.timers.sighting;
+    let mut reloads = context.configuration.reloads();
+    let mut profile = HostProfile::default();
+    let mut checked_at = None;
     let mut memory = MemoryUse::default();
     let mut open_ports = OpenPorts::default();
     loop {
         let is_reloaded = reloads.borrow_and_update().has_changed();
-        if is_reloaded || checked_at.is_none_or(|at| NOTICES_INTERVAL <= clock::now().since(at)) {
+        if is_reloaded || checked_at.is_none_or(|at| clock::now().since(at) >= NOTICES_INTERVAL) {
             checked_at = Some(clock::now());
-            let roster = running.borrow().clone();
-            profile = own_profile(&context, &roster);
-            open_ports.refresh(&roster);
+            let running_services = running.borrow().clone();
+            profile = own_profile(&context, &running_services);
+            open_ports.refresh(&running_services);
             profile.notices.extend_from_slice(open_ports.notices());
         }
-        let report = |(service, it): (&ServiceName, &Running)| {
-            let mut seen = it.exit.seen.borrow().clone()?;
-            seen.health.status =
-                seen.health.status.map(|status| context.masks.of(service).known().excerpt(&status));
-            seen.health.memory_bytes = memory.of(&seen.health);
-            Some((service.clone(), seen.into()))
+        let report = |(service, it): (&ServiceName, &RunningService)| {
+            let mut sighting = it.drainable.sighting.borrow().clone()?;
+            sighting.health.status =
+                sighting.health.status.map(|status| context.masks.of(service).known().excerpt(&status));
+            sighting.health.memory_bytes = memory.total_bytes(&sighting.health);
+            Some((service.clone(), sighting.into()))
         };
-        let system = context.system_status.borrow().clone().map(|seen| (ServiceName::system(), seen.into()));
+        let system =
+            context.system_status.borrow().clone().map(|sighting| (ServiceName::system(), sighting.into()));
         let reports: ServiceReports = running.borrow().iter().filter_map(report).chain(system).collect();
         memory.refresh(&reports);
         // A leader needs no connection to itself.
@@ -116,7 +120,7 @@ pub(crate) async fn send(
         }
         tokio::select! {
             () = clock::tick(interval) => (),
-            () = moved.notified() => (),
+            () = status_changed.notified() => (),
         }
     }
 }

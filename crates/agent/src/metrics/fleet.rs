@@ -14,7 +14,8 @@ use model::fleet::{Outbox, RolloutKind, Service};
 use super::{catalog, samples::Scope};
 use crate::{cluster::link::Link, context::Context, host_of};
 
-/// The leader's own status is never `Unknown`, and `RollingBack` shares the label of `InProgress`.
+/// The states that are exported. `Unknown` is omitted because the leader never reports it, and `RollingBack` because it
+/// shares the label of `InProgress`.
 const STATES: [State; 7] = [
     State::Down,
     State::Degraded,
@@ -53,7 +54,7 @@ pub(super) fn collect(out: &mut Scope<'_>, context: &Context, link: &Link, statu
         state(&mut out, service, status.state_of(service));
         hosts(&mut out, service);
         for job in service.jobs.iter().filter(|job| job.last.is_some()) {
-            // Prometheus uses the label `job` for the scrape.
+            // The label is not named `job`, which Prometheus reserves for the scrape job.
             out.with("job_name", &job.job).set_ms(catalog::JOB_LAST_SUCCESS, job.last_success_ms());
         }
         if let Some(active) = &service.active {
@@ -72,7 +73,7 @@ pub(super) fn collect(out: &mut Scope<'_>, context: &Context, link: &Link, statu
 
 fn state(out: &mut Scope<'_>, service: &v1::ServiceStatus, current: State) {
     for state in STATES {
-        out.with("state", state.word()).set(catalog::STATE, state.word() == current.word());
+        out.with("state", state.label()).set(catalog::STATE, state.label() == current.label());
     }
     out.set(catalog::NEEDS_PERSON, service.needs_person());
     let has_other_cause = service.holds.iter().any(|hold| hold.waits_for_person() && hold.gate.is_none());
@@ -87,9 +88,10 @@ fn state(out: &mut Scope<'_>, service: &v1::ServiceStatus, current: State) {
 }
 
 fn hosts(out: &mut Scope<'_>, service: &v1::ServiceStatus) {
-    let of = |host: &v1::HostStatus| host.silent_ms.map_or(host.availability(), |_| Availability::Unknown);
+    let availability_of =
+        |host: &v1::HostStatus| host.silent_ms.map_or(host.availability(), |_| Availability::Unknown);
     for availability in [Availability::In, Availability::Out, Availability::Unknown] {
-        let hosts = service.hosts.iter().filter(|host| of(host) == availability);
+        let hosts = service.hosts.iter().filter(|host| availability_of(host) == availability);
         out.with("availability", availability).count(catalog::HOSTS, hosts);
     }
     let capacity = service.capacity();
@@ -101,7 +103,7 @@ fn hosts(out: &mut Scope<'_>, service: &v1::ServiceStatus) {
 }
 
 fn rollout(out: &mut Scope<'_>, active: &v1::Rollout) {
-    out.with("phase", snake_case(active.phase_word())).set(catalog::ROLLOUT_PHASE, 1);
+    out.with("phase", snake_case(active.phase_kind())).set(catalog::ROLLOUT_PHASE, 1);
     out.set_ms(catalog::ROLLOUT_START, active.began_ms);
     for gate in &active.gates {
         out.with("gate", &gate.name).with("state", snake_case(gate.state())).set(catalog::GATE_STATE, 1);
@@ -114,13 +116,13 @@ fn rollout(out: &mut Scope<'_>, active: &v1::Rollout) {
 
 /// Exports times from the replicated history, because a counter in memory would reset with each leader.
 fn history(out: &mut Scope<'_>, service: &Service) {
-    // The rollback of a failed push ends as `completed`, which would look like a successful release.
+    // Skip the automatic rollback of a failed push: it ends as `completed`, which would look like a successful release.
     let requested = service.rollouts.values().filter(|it| !matches!(it.kind, RolloutKind::RollbackOf { .. }));
     let mut last = None;
     for rollout in requested {
         let (Some(outcome), Some(ended)) = (rollout.outcome(), rollout.ended) else { continue };
-        out.with("outcome", snake_case(outcome.word())).set_ms(catalog::ROLLOUT_END, ended.0);
-        // A queued rollout that is superseded ends before the older one that runs.
+        out.with("outcome", snake_case(outcome.label())).set_ms(catalog::ROLLOUT_END, ended.0);
+        // Compare end times, not ids: a queued rollout that is superseded ends before the older one that is running.
         last = last.max(Some((ended.0, ended.0.saturating_sub(rollout.began.0))));
     }
     if let Some((_, ms)) = last {
@@ -161,6 +163,6 @@ fn notifications(out: &mut Scope<'_>, outbox: &Outbox) {
 }
 
 /// Formats a value in snake case, as `--output json` does.
-fn snake_case(word: impl Display) -> String {
-    word.to_string().replace(' ', "_")
+fn snake_case(label: impl Display) -> String {
+    label.to_string().replace(' ', "_")
 }

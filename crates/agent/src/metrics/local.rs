@@ -31,7 +31,7 @@ pub(super) fn agent(out: &mut Scope<'_>, context: &Context, is_leading: bool) {
         tasks.iter().find(|task| task.name == status_reports::TASK).and_then(|it| it.last_success);
     let has_reported = last_report.is_some_and(|at| at.elapsed() < context.settings.timers.silent_after);
     out.set(catalog::LEADING, is_leading);
-    // A leader reports to itself, which also succeeds without a majority.
+    // A leader's report to itself succeeds even without a majority, so a leader needs `is_leading` instead.
     out.set(catalog::CONNECTED, if context.leadership.is_leader() { is_leading } else { has_reported });
 
     let failing = || tasks.iter().filter(|task| task.last_error.is_some());
@@ -56,34 +56,39 @@ pub(super) fn agent(out: &mut Scope<'_>, context: &Context, is_leading: bool) {
 
 pub(super) fn services(out: &mut Scope<'_>, services: &RunningServices) {
     for (name, running) in services {
-        let (mut out, failures) = (out.with("service", name), *running.failures.borrow());
+        let mut out = out.with("service", name);
+        let failures = *running.failures.borrow();
         out.set(catalog::PROBE_FAILURES, failures.probe as f64);
         out.set(catalog::PROBE_FAILURES_AFTER_START, failures.probe_after_start as f64);
         out.with("what", "balancer").set(catalog::OUTSIDE_ERRORS, failures.balancer as f64);
         out.with("what", "store").set(catalog::OUTSIDE_ERRORS, failures.store as f64);
 
-        let Some(seen) = &*running.exit.seen.borrow() else { continue };
-        release_and_change(&mut out, seen);
-        out.set(catalog::SERVICE_HEALTHY, is_healthy(&seen.health, running.table.settings.probe.is_some()));
-        out.set(catalog::SERVICE_IN_SERVICE, seen.availability == Availability::In);
+        let Some(sighting) = &*running.drainable.sighting.borrow() else { continue };
+        release_and_change(&mut out, sighting);
+        out.set(
+            catalog::SERVICE_HEALTHY,
+            is_healthy(&sighting.health, running.table.settings.probe.is_some()),
+        );
+        out.set(catalog::SERVICE_IN_SERVICE, sighting.availability == Availability::In);
         // One series per instance: each count resets with its process, and Prometheus would misread a partial reset of
         // their sum as restarts.
-        for (number, instance) in seen.health.instances.iter().enumerate() {
+        for (number, instance) in sighting.health.instances.iter().enumerate() {
             out.with("process", number).set(catalog::SERVICE_RESTARTS, instance.restarts);
         }
     }
 }
 
-fn release_and_change(out: &mut Scope<'_>, seen: &Sighting) {
-    if let Some(release) = &seen.release {
+fn release_and_change(out: &mut Scope<'_>, sighting: &Sighting) {
+    if let Some(release) = &sighting.release {
         out.with("release", release).set(catalog::SERVICE_RELEASE_INFO, 1);
     }
-    if seen.phase != PhaseKind::Steady {
-        out.with("phase", v1::HostPhase::from(seen.phase)).set(catalog::CHANGE, seen.since.as_secs_f64());
+    if sighting.phase != PhaseKind::Steady {
+        out.with("phase", v1::HostPhase::from(sighting.phase))
+            .set(catalog::CHANGE, sighting.since.as_secs_f64());
     }
 }
 
 fn is_healthy(health: &Health, has_probe: bool) -> bool {
-    let is_up = 0 < health.up() && health.up() == health.instances.len() && !health.crash_loop;
+    let is_up = health.up() > 0 && health.up() == health.instances.len() && !health.crash_loop;
     is_up && health.ready != Some(false) && health.probe.as_ref().map_or(!has_probe, |probe| probe.passed)
 }

@@ -1,7 +1,8 @@
 //! Prometheus metrics, computed from the agent's state at each scrape.
 //!
 //! Every agent reports on its own host, with or without a cluster. The leader adds the fleet's series, whose number does
-//! not depend on the number of hosts. The listener has no authentication, so no label has a reason, an address or output.
+//! not depend on the number of hosts. The listener has no authentication, so labels never contain free-text reasons,
+//! addresses or program output.
 
 mod catalog;
 mod fleet;
@@ -54,7 +55,8 @@ impl Exporter {
     }
 
     async fn collect(&self) -> Samples {
-        let (context, membership) = (self.handle.context(), self.handle.get());
+        let context = self.handle.context();
+        let membership = self.handle.get();
         let mut samples = Samples::default();
         // Unlike the cluster's id, its name is known while it forms, and stays the same after a recovery.
         let mut cluster = samples.with("cluster", &context.settings.cluster.name);
@@ -82,6 +84,6 @@ impl Exporter {
 fn knows_all_hosts(context: &Context, link: &Link) -> bool {
     let fleet = link.node().state().borrow().clone();
     context.leadership.sightings().is_some_and(|(sightings, now)| {
-        fleet.present().all(|(host, _)| sightings.heard(host) || sightings.is_silent(host, now))
+        fleet.present().all(|(host, _)| sightings.has_reported(host) || sightings.is_silent(host, now))
     })
 }

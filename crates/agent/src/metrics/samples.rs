@@ -32,7 +32,8 @@ impl Samples {
     }
 
     pub(super) fn into_text(self) -> String {
-        let (mut registry, mut text) = (Registry::default(), String::new());
+        let mut registry = Registry::default();
+        let mut text = String::new();
         registry.register_collector(Box::new(self));
         prometheus_text::encode(&mut text, &registry).expect("writing to a string cannot fail");
         text
@@ -49,8 +50,8 @@ impl Scope<'_> {
     /// Adds a sample. If the series already has one, the larger value is kept.
     pub(super) fn set(&mut self, metric: Metric, value: impl Into<f64>) {
         let value = value.into();
-        let kept = self.samples.0.entry(metric).or_default().entry(self.labels.clone()).or_insert(value);
-        *kept = kept.max(value);
+        let sample = self.samples.0.entry(metric).or_default().entry(self.labels.clone()).or_insert(value);
+        *sample = sample.max(value);
     }
 
     /// Adds the number of items.

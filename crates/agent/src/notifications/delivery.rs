@@ -1,4 +1,4 @@
-//! The task of one target: sends its messages in order, and retries each until the receiver accepts it.
+//! The delivery task of one notification target: sends its messages in order, and retries each until it is accepted.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const MAX_PAUSE: Duration = Duration::from_secs(300);
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
 /// After this many rejections in a row, the message's content is the likely cause.
-const REJECTIONS: u32 = 3;
+const MAX_REJECTIONS: u32 = 3;
 /// This many attempts take about an hour.
 const MANY_ATTEMPTS: u32 = 20;
 
@@ -29,7 +29,7 @@ pub(super) async fn run(task: Task, link: &Link, settings: &Settings, name: &str
     let mut retries = Retries::default();
     loop {
         let next = next(&state.borrow_and_update().outbox, name);
-        let Some((envelope, done)) = next else {
+        let Some((envelope, ack)) = next else {
             if state.changed().await.is_err() {
                 return;
             }
@@ -63,7 +63,7 @@ pub(super) async fn run(task: Task, link: &Link, settings: &Settings, name: &str
         }
         retries = Retries::default();
         // Only the commit is repeated: a leader without a majority must not send the message again and again.
-        while commit(link, done.clone()).await.is_err() {
+        while commit(link, ack.clone()).await.is_err() {
             sleep(FIRST_PAUSE).await;
         }
     }
@@ -79,12 +79,12 @@ fn next(outbox: &Outbox, name: &str) -> Option<(Envelope, OutboxChange)> {
     let target = outbox.targets.get(name)?;
     if target.dropped_reported < target.dropped {
         let message = messages::overflow(target.dropped - target.dropped_reported);
-        let done = OutboxChange::DropsReported(name.to_owned(), target.dropped);
-        return Some((envelope("overflow", target.last_drop, message), done));
+        let ack = OutboxChange::DropsReported(name.to_owned(), target.dropped);
+        return Some((envelope("overflow", target.last_drop, message), ack));
     }
     let queued = outbox.pending(name).next()?;
-    let done = OutboxChange::Advance(name.to_owned(), queued.stamp.revision);
-    Some((envelope("msg", queued.stamp, queued.message.clone()), done))
+    let ack = OutboxChange::Advance(name.to_owned(), queued.stamp.revision);
+    Some((envelope("msg", queued.stamp, queued.message.clone()), ack))
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -95,7 +95,7 @@ enum Verdict {
     Drop,
 }
 
-/// The failures since the last finished message.
+/// The failed attempts since a message was last delivered or dropped.
 #[derive(Default)]
 struct Retries {
     failures: u32,
@@ -110,13 +110,13 @@ impl Retries {
             Failure::Status { status, retry_after: None } => Some(*status),
             Failure::Status { .. } | Failure::NoAnswer(_) => None,
         };
-        let this = (id.to_owned(), status);
-        self.repeats = if this == self.last { self.repeats.saturating_add(1) } else { 1 };
-        (self.last, self.failures) = (this, self.failures.saturating_add(1));
+        let current = (id.to_owned(), status);
+        self.repeats = if current == self.last { self.repeats.saturating_add(1) } else { 1 };
+        (self.last, self.failures) = (current, self.failures.saturating_add(1));
         match (status, self.repeats) {
             (Some(400 | 409 | 413 | 422), MANY_ATTEMPTS..) => Verdict::Drop,
             // A firewall may answer 403 because of the message's text, and a receiver that crashes on a message answers 500.
-            (Some(status @ (400 | 403 | 409 | 413 | 422)), REJECTIONS..)
+            (Some(status @ (400 | 403 | 409 | 413 | 422)), MAX_REJECTIONS..)
             | (Some(status), MANY_ATTEMPTS..) => Verdict::Replace(status),
             _ => Verdict::Retry,
         }
@@ -125,7 +125,9 @@ impl Retries {
     fn pause(&self, failure: &Failure) -> Duration {
         let backoff = (FIRST_PAUSE * 2_u32.saturating_pow(self.failures.saturating_sub(1))).min(MAX_PAUSE);
         match failure {
-            Failure::Status { retry_after: Some(asked), .. } => (*asked).clamp(backoff, MAX_RETRY_AFTER),
+            Failure::Status { retry_after: Some(requested), .. } => {
+                (*requested).clamp(backoff, MAX_RETRY_AFTER)
+            }
             _ => backoff,
         }
     }
@@ -169,9 +171,9 @@ mod tests {
         let mut outbox = Outbox::default();
         let target = outbox.targets.entry("a".into()).or_default();
         (target.dropped, target.dropped_reported) = (5, 2);
-        let (envelope, done) = next(&outbox, "a").unwrap();
+        let (envelope, ack) = next(&outbox, "a").unwrap();
         assert_eq!(envelope.message.title, "notifications were dropped: 3");
-        assert_eq!(done, OutboxChange::DropsReported("a".into(), 5));
+        assert_eq!(ack, OutboxChange::DropsReported("a".into(), 5));
         outbox.targets.get_mut("a").unwrap().dropped_reported = 5;
         assert!(next(&outbox, "a").is_none());
     }

@@ -24,7 +24,7 @@ const MIN_SECRET_BYTES: usize = 24;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Failure {
-    /// The files are invalid, or the receiver did not answer.
+    /// The target's `url_file` or `secret_file` is invalid, or the receiver did not answer.
     #[error("{0}")]
     NoAnswer(String),
     #[error("the receiver answered {status}{}", hint(*status))]
@@ -39,7 +39,7 @@ fn hint(status: u16) -> &'static str {
     }
 }
 
-/// The content of a target's files. It has no `Debug`, so that it cannot be logged.
+/// The URL and signing secrets from a target's files. It has no `Debug`, so that it cannot be logged.
 pub(super) struct Endpoint {
     url: String,
     secrets: Vec<Vec<u8>>,
@@ -65,7 +65,7 @@ fn read<T>(key: &str, path: &Path, parse: impl FnOnce(&str) -> Result<T, String>
     let content = || {
         // Opening a pipe would block the agent.
         let metadata = fs::metadata(path).map_err(unreadable)?;
-        if !metadata.is_file() || MAX_FILE_BYTES < metadata.len() {
+        if !metadata.is_file() || metadata.len() > MAX_FILE_BYTES {
             return Err(format!("must be a regular file of at most {MAX_FILE_BYTES} bytes"));
         }
         let bytes = fs::read(path).map_err(unreadable)?;
@@ -85,7 +85,7 @@ fn parse_url(text: &str, allows_plaintext: bool) -> Result<String, String> {
 fn parse_secrets(text: &str) -> Result<Vec<Vec<u8>>, String> {
     let decode = |line: &str| {
         let secret = STANDARD.decode(line.strip_prefix("whsec_")?).ok()?;
-        (MIN_SECRET_BYTES <= secret.len()).then_some(secret)
+        (secret.len() >= MIN_SECRET_BYTES).then_some(secret)
     };
     let secrets: Option<Vec<_>> = text.split_whitespace().map(decode).collect();
     secrets.filter(|secrets| !secrets.is_empty()).ok_or_else(|| {
@@ -96,7 +96,7 @@ fn parse_secrets(text: &str) -> Result<Vec<Vec<u8>>, String> {
     })
 }
 
-/// Reads the files each time, so that they can be replaced without a reload.
+/// Sends one message. Reads `url_file` and `secret_file` each time, so that they can be replaced without a reload.
 pub(super) async fn send(settings: &Settings, target: &Notify, envelope: &Envelope) -> Result<(), Failure> {
     let Endpoint { url, secrets } =
         Endpoint::read(target, settings.transport.insecure).map_err(Failure::NoAnswer)?;

@@ -53,7 +53,8 @@ pub(super) fn slack(cluster: &str, Envelope { id, at, message }: &Envelope) -> V
     json!({ "text": text, "mrkdwn": false, "unfurl_links": false, "unfurl_media": false, "blocks": blocks })
 }
 
-/// All lines, for chats that ignore blocks. The details get the space that the title and the commands leave.
+/// The whole message as plain text, for chat services that ignore Slack's blocks. The details are shortened to the
+/// space that remains after the title and the suggested commands.
 fn full_text(title: String, message: &Message) -> String {
     let title = fit(&[title], MAX_TEXT_BYTES / 8);
     let next = fit(&message.next, MAX_TEXT_BYTES * 5 / 8);
@@ -75,9 +76,10 @@ fn break_mentions_and_links(line: &str) -> String {
     let mut broken = String::new();
     for (at, character) in line.char_indices() {
         broken.push(character);
-        let (before, after) = (&line[..at], &line[at + character.len_utf8()..]);
+        let before = &line[..at];
+        let after = &line[at + character.len_utf8()..];
         let is_markup = match character {
-            // Discord finds these two inside a word too.
+            // Discord recognises `@everyone` and `@here` even inside a word.
             '@' if after.starts_with("everyone") || after.starts_with("here") => true,
             '@' => {
                 let name = after.split(|it: char| !it.is_alphanumeric() && !"._-".contains(it)).next();

@@ -8,7 +8,8 @@ use model::fleet::{Message, Outbox, Problem};
 
 use super::messages::lines;
 
-/// A problem's name does not depend on the run, so it is reported once until it is over.
+/// A message for each failing or stalled job. The `Problem` key names the job, not the run, so a series of failed runs
+/// is reported only once.
 pub(super) fn warnings(status: &StatusResponse, outbox: &Outbox) -> BTreeMap<Problem, Message> {
     let mut warnings = BTreeMap::new();
     for (service, job) in status.services.iter().flat_map(|it| it.jobs.iter().map(move |job| (it, job))) {
@@ -16,7 +17,7 @@ pub(super) fn warnings(status: &StatusResponse, outbox: &Outbox) -> BTreeMap<Pro
         let problem =
             |kind: &str| Problem::Hold { name: format!("{kind} {name} {}", job.job), rollout: None };
         let message = |verb: &str, detail: String, hint: Option<String>| Message {
-            kind: NotifyEvent::NeedsPerson.word().into(),
+            kind: NotifyEvent::NeedsPerson.label().into(),
             title: format!("the job {} of {name} {verb}", job.job),
             services: name.parse().into_iter().collect(),
             details: lines([detail]),

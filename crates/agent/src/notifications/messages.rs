@@ -6,18 +6,18 @@ use api::{Condition, v1, view::hold_groups};
 use config::NotifyEvent;
 use model::{
     HostId, RolloutId, ServiceName,
-    fleet::{EXIT_HALTED, Ending, Fleet, Message, OutboxChange, Problem, Rollout, RolloutKind},
-    output::{neutral, redact},
+    fleet::{EXIT_HALTED, EndedRollout, Fleet, Message, OutboxChange, Problem, Rollout, RolloutKind},
+    output::{redact, sanitize},
 };
 
 use crate::status::{outcome, silent_balancers::Outage};
 
-/// These limits bound the replicated state.
+/// Messages are stored in the replicated state, so their size is limited.
 const MAX_LINES: usize = 5;
 const MAX_LINE_BYTES: usize = 700;
 
 const SILENT_BALANCER: &str = "silent_balancer";
-const CATCH_UP: &str =
+const CATCH_UP_HINT: &str =
     "`deployinator status` shows the current state, and `deployinator events` what has happened";
 
 /// One message for each ended push whose result is final.
@@ -29,24 +29,25 @@ pub(super) fn endings(fleet: &Fleet) -> Vec<OutboxChange> {
 }
 
 /// Reports the same result as `push --wait`. `None` while another service of a joint push has not ended.
-fn ended(fleet: &Fleet, ending: &Ending) -> Option<Message> {
-    let (service, id) = (&ending.service, ending.rollout);
+fn ended(fleet: &Fleet, ending: &EndedRollout) -> Option<Message> {
+    let service = &ending.service;
+    let id = ending.rollout;
     let services = outcome::services(fleet, service, id);
     let rollout = fleet.services.get(service).and_then(|it| it.rollouts.get(&id));
     let mut message =
-        Message { kind: NotifyEvent::Ended.word().into(), rollout: Some(id), ..Message::default() };
-    let mut word = ending.outcome.word().to_owned();
+        Message { kind: NotifyEvent::Ended.label().into(), rollout: Some(id), ..Message::default() };
+    let mut label = ending.outcome.label().to_owned();
     if let Some(rollout) = rollout {
-        let result = outcome::of_all(fleet, &services, id).filter(|it| it.exit() != EXIT_HALTED)?;
-        word = result.outcome().to_string();
+        let result = outcome::combined(fleet, &services, id).filter(|it| it.exit() != EXIT_HALTED)?;
+        label = result.outcome().to_string();
         message.release = rollout.target.as_ref().map(|target| target.id.clone());
         message.details =
             lines([result.reason, origin(rollout), rollout.provenance.to_string(), decisions(rollout)]);
         message.next = lines([result.next]);
     }
     let names = services.iter().map(ServiceName::as_str).collect::<Vec<_>>().join(", ");
-    let title = format!("rollout {id} of {names}: {word}");
-    Some(Message { title, outcome: Some(word.replace(' ', "_")), services, ..message })
+    let title = format!("rollout {id} of {names}: {label}");
+    Some(Message { title, outcome: Some(label.replace(' ', "_")), services, ..message })
 }
 
 fn origin(rollout: &Rollout) -> String {
@@ -100,20 +101,21 @@ pub(super) fn needs_person(name: &ServiceName, status: &v1::ServiceStatus) -> Me
     let is_approval = holds.iter().all(|hold| hold == "gate_approval");
     let subject = waiting.filter(|_| is_approval).into_iter().flat_map(approval_subject);
     Message {
-        kind: NotifyEvent::NeedsPerson.word().into(),
+        kind: NotifyEvent::NeedsPerson.label().into(),
         title: format!("{name} needs {}", if is_approval { "an approval" } else { "action" }),
         rollout: rollout.map(RolloutId),
         details: lines(reasons.chain(failure).chain(subject)),
         next: lines(remedies.chain(runbooks)),
         holds,
-        ..about(name, release.as_ref())
+        ..base_message(name, release.as_ref())
     }
 }
 
-/// The outbox stores the problem as a hold, which agents of every fleet level can read.
+/// The message about a load balancer that has stopped sending health checks. It is keyed as `Problem::Hold` instead of
+/// a new variant, so that agents of every fleet level can read the outbox.
 pub(super) fn silent_balancer(outage: &Outage) -> (Problem, Message) {
     let message = Message {
-        kind: NotifyEvent::NeedsPerson.word().into(),
+        kind: NotifyEvent::NeedsPerson.label().into(),
         title: outage.summary(),
         services: outage.services.iter().cloned().collect(),
         details: vec!["requests that are sent to it may fail".to_owned()],
@@ -123,18 +125,20 @@ pub(super) fn silent_balancer(outage: &Outage) -> (Problem, Message) {
     (Problem::Hold { name: format!("{SILENT_BALANCER} {}", outage.source), rollout: None }, message)
 }
 
-/// Repeats the service's `warnings` if its balancer is the cause, because a receiver may get only this type of message.
+/// The message that a service is down. If a silent balancer is the cause, the matching `warnings` are repeated in it,
+/// because a receiver may subscribe only to `service_down`.
 pub(super) fn down(
     name: &ServiceName,
     status: &v1::ServiceStatus,
     warnings: &BTreeMap<Problem, Message>,
 ) -> Message {
     let awaits_balancer = status.hosts.iter().any(|host| host.silent_ms.is_none() && host.awaits_balancer());
-    let of_balancers = warnings.iter().filter(
+    let balancer_warnings = warnings.iter().filter(
         |(problem, _)| matches!(problem, Problem::Hold { name, .. } if name.starts_with(SILENT_BALANCER)),
     );
-    let warnings =
-        of_balancers.map(|(_, message)| message).filter(|it| awaits_balancer && it.services.contains(name));
+    let warnings = balancer_warnings
+        .map(|(_, message)| message)
+        .filter(|it| awaits_balancer && it.services.contains(name));
     let logs = if awaits_balancer {
         String::new()
     } else {
@@ -147,7 +151,7 @@ pub(super) fn down(
             _ if host.silent_ms.is_some() => "its agent does not answer",
             "" if host.health.as_ref().is_some_and(|health| health.crash_loop) => "the service keeps exiting",
             "" => "it is not in service",
-            trouble => trouble,
+            problem => problem,
         };
         causes.entry(cause).or_default().push(&host.host);
     }
@@ -155,11 +159,11 @@ pub(super) fn down(
         causes.iter().map(|(cause, hosts)| with_others(&format!("{}: {cause}", hosts[0]), hosts.len() - 1));
     let causes = warnings.clone().map(|it| it.title.clone()).chain(causes);
     Message {
-        kind: NotifyEvent::ServiceDown.word().into(),
+        kind: NotifyEvent::ServiceDown.label().into(),
         title: format!("{name} is down: {}", in_service(status)),
         details: lines(causes.chain(status.hosts.is_empty().then(|| "no host declares it".to_owned()))),
         next: lines(warnings.flat_map(|it| it.next.clone()).chain([inspect])),
-        ..about(name, status.completed.as_ref())
+        ..base_message(name, status.completed.as_ref())
     }
 }
 
@@ -172,7 +176,7 @@ pub(super) fn recovered(name: &ServiceName, status: &v1::ServiceStatus) -> Messa
         }
         _ => format!("{name} is up again: {}", in_service(status)),
     };
-    Message { kind: "service_recovered".into(), title, ..about(name, status.completed.as_ref()) }
+    Message { kind: "service_recovered".into(), title, ..base_message(name, status.completed.as_ref()) }
 }
 
 pub(super) fn overflow(count: u64) -> Message {
@@ -195,7 +199,7 @@ fn dropped(title: String, reason: String) -> Message {
         kind: "dropped".into(),
         title,
         details: vec![reason],
-        next: vec![CATCH_UP.into()],
+        next: vec![CATCH_UP_HINT.into()],
         ..Message::default()
     }
 }
@@ -204,7 +208,7 @@ pub(super) fn test(host: &HostId) -> Message {
     Message { kind: "test".into(), title: format!("test message from {host}"), ..Message::default() }
 }
 
-fn about(name: &ServiceName, release: Option<&v1::Release>) -> Message {
+fn base_message(name: &ServiceName, release: Option<&v1::Release>) -> Message {
     Message {
         services: vec![name.clone()],
         release: release.and_then(|it| it.id.parse().ok()),
@@ -228,14 +232,14 @@ fn with_others(text: &str, others: usize) -> String {
 /// A few short lines without control characters or tokens.
 pub(super) fn lines(texts: impl IntoIterator<Item = String>) -> Vec<String> {
     let shorten = |text: String| {
-        let line = neutral(&redact(&text)).into_owned();
+        let line = sanitize(&redact(&text)).into_owned();
         let end = line.floor_char_boundary(MAX_LINE_BYTES);
         if end < line.len() { format!("{}…", &line[..end]) } else { line }
     };
     let mut texts = texts.into_iter().filter(|text| !text.is_empty()).fuse();
     let mut lines: Vec<String> = texts.by_ref().take(MAX_LINES).map(shorten).collect();
     let omitted = texts.count();
-    lines.extend((0 < omitted).then(|| format!("and {omitted} more")));
+    lines.extend((omitted > 0).then(|| format!("and {omitted} more")));
     lines
 }
 
@@ -260,8 +264,11 @@ mod tests {
 
     #[test]
     fn pruned_rollout_still_gets_a_message() {
-        let ending =
-            Ending { service: ServiceName::system(), rollout: RolloutId(7), outcome: Outcome::RolledBack };
+        let ending = EndedRollout {
+            service: ServiceName::system(),
+            rollout: RolloutId(7),
+            outcome: Outcome::RolledBack,
+        };
         assert_eq!(ended(&Fleet::default(), &ending).unwrap().title, "rollout r7 of @system: rolled back");
     }
 }

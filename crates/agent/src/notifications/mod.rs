@@ -16,7 +16,7 @@ use std::{sync::Arc, time::Duration};
 use config::{Notify, NotifyEvent, Settings};
 use futures_util::future::{join, join_all};
 use host::clock;
-use model::fleet::{Act, Assignment, LEVEL_3, Message, OutboxChange, Reply};
+use model::fleet::{Assignment, LEVEL_3, Message, Mutation, OutboxChange, Reply};
 use tokio::{sync::watch, time::sleep};
 use tracing::warn;
 
@@ -35,14 +35,14 @@ const DIRECT_RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 /// Runs on the leader until it is dropped.
 pub(crate) async fn run(context: &Context, link: &Link) {
-    // An older voter would stop at the first entry for the outbox.
-    if link.node().state().wait_for(|fleet| LEVEL_3 <= fleet.level).await.is_ok() {
+    // Wait for fleet level 3: a voter with an older agent would stop at the first log entry that changes the outbox.
+    if link.node().state().wait_for(|fleet| fleet.level >= LEVEL_3).await.is_ok() {
         let queueing = context.tasks.run("notifications".into(), |task| queueing::run(task, context, link));
         join(queueing, deliver_to_all(context, link)).await;
     }
 }
 
-/// A reload restarts the tasks, so a corrected target is tried at once.
+/// Runs a delivery task for each target. A reload restarts the tasks, so a corrected target is tried at once.
 async fn deliver_to_all(context: &Context, link: &Link) {
     let mut reloads = context.configuration.reloads();
     loop {
@@ -63,21 +63,25 @@ async fn deliver_to_all(context: &Context, link: &Link) {
 }
 
 async fn commit(link: &Link, change: OutboxChange) -> Result<(), String> {
-    match link.propose_locally(&link.command(Act::Outbox(change)), PROPOSAL_TIMEOUT).await {
+    match link.propose_locally(&link.command(Mutation::Outbox(change)), PROPOSAL_TIMEOUT).await {
         Ok((_, Reply::Refused(refusal))) => Err(refusal.to_string()),
         Ok(_) => Ok(()),
         Err(redirect) => Err(redirect.why),
     }
 }
 
-/// Logs [`LEVEL_NOTICE`] once if it applies, because a leader of an older release cannot show it in `status`.
-pub(crate) async fn warn_below_level(context: Arc<Context>, mut assigned: watch::Receiver<Arc<Assignment>>) {
+/// Logs [`LEVEL_NOTICE`] once if receivers are configured but the fleet level is too low for notifications. A leader
+/// with an older agent cannot show the notice in `status`.
+pub(crate) async fn warn_below_level(
+    context: Arc<Context>,
+    mut assignments: watch::Receiver<Arc<Assignment>>,
+) {
     let mut reloads = context.configuration.reloads();
     let has_targets = reloads.wait_for(|version| !version.settings.notify.is_empty()).await.is_ok();
-    let is_enrolled = assigned.changed().await.is_ok();
+    let is_enrolled = assignments.changed().await.is_ok();
     // A new cluster needs this long to raise its level.
     sleep(2 * context.settings.timers.silent_after).await;
-    if has_targets && is_enrolled && assigned.borrow().level < LEVEL_3 {
+    if has_targets && is_enrolled && assignments.borrow().level < LEVEL_3 {
         warn!("this host {LEVEL_NOTICE}");
     }
 }
@@ -89,9 +93,10 @@ pub(crate) fn warnings(settings: &Settings) -> impl Iterator<Item = String> {
     })
 }
 
-/// Asks for a person directly from this host, without the outbox: the host is about to go, and the cluster may go with it.
+/// Sends a needs-action message directly from this host. It bypasses the outbox, because this host is being terminated
+/// and the cluster may not survive that.
 pub(crate) async fn send_from_host(settings: Arc<Settings>, message: Message) {
-    let message = Message { kind: NotifyEvent::NeedsPerson.word().into(), ..message };
+    let message = Message { kind: NotifyEvent::NeedsPerson.label().into(), ..message };
     let envelope =
         Envelope { id: format!("host_{}", uuid::Uuid::new_v4().simple()), at: clock::wall(), message };
     let send = async |(name, target): (&String, &Notify)| {

@@ -40,7 +40,8 @@ impl Tracker {
         self.absent_since.clear();
     }
 
-    /// `warnings` are problems of the whole fleet. The outbox needs a service for each, so they count as the system's.
+    /// Updates the timers from `status`, and returns the outbox changes that are due. `warnings` are problems of the
+    /// whole fleet. The outbox files every problem under a service, so these go under `@system`.
     pub(super) fn observe(
         &mut self,
         status: &v1::StatusResponse,
@@ -62,8 +63,8 @@ impl Tracker {
             let holds = service.holds.iter().filter(|hold| hold.waits_for_person());
             present.extend(holds.map(|hold| (name.clone(), problem_of(hold))));
         }
-        keep_timing(&mut self.absent_since, &open - &present, now);
-        keep_timing(&mut self.present_since, present, now);
+        sync_timers(&mut self.absent_since, &open - &present, now);
+        sync_timers(&mut self.present_since, present, now);
         // Until `silent_after` has passed, some hosts may have neither reported to this leader nor become silent.
         if now.since(*self.observing_since.get_or_insert(now)) < self.silent_after {
             return Vec::new();
@@ -80,8 +81,9 @@ impl Tracker {
             changes.push(OutboxChange::Open { to, service, problems, message: Box::new(message) });
         }
         // A new leader needs `silent_after` to detect a silent host, so a briefly absent problem may not be resolved.
-        let over = self.absent_since.iter().filter(|(_, since)| 2 * self.silent_after <= now.since(**since));
-        for (service, problem) in over.map(|(key, _)| key.clone()) {
+        let resolved =
+            self.absent_since.iter().filter(|(_, since)| 2 * self.silent_after <= now.since(**since));
+        for (service, problem) in resolved.map(|(key, _)| key.clone()) {
             let status = services.get(&service).filter(|_| problem == Problem::Down);
             let message = status.map(|status| Box::new(messages::recovered(&service, status)));
             changes.push(OutboxChange::Close { service, problem, message });
@@ -102,8 +104,11 @@ impl Tracker {
             for (key @ (service, problem), since) in &self.present_since {
                 let has_lasted = target.subscription.after_ms <= api::millis(now.since(*since));
                 if has_lasted && target.subscription.covers(problem) && !target.open.contains(key) {
-                    let is_alone = *problem == Problem::Down || warnings.contains_key(problem);
-                    groups.entry((service, is_alone.then_some(problem))).or_default().insert(problem.clone());
+                    let has_own_message = *problem == Problem::Down || warnings.contains_key(problem);
+                    groups
+                        .entry((service, has_own_message.then_some(problem)))
+                        .or_default()
+                        .insert(problem.clone());
                 }
             }
             for ((service, _), problems) in groups {
@@ -114,33 +119,34 @@ impl Tracker {
     }
 }
 
-fn keep_timing(timers: &mut Timers, keys: BTreeSet<(ServiceName, Problem)>, now: Timestamp) {
+fn sync_timers(timers: &mut Timers, keys: BTreeSet<(ServiceName, Problem)>, now: Timestamp) {
     timers.retain(|key, _| keys.contains(key));
     for key in keys {
         timers.entry(key).or_insert(now);
     }
 }
 
-/// Whether the service is down. An outage lasts until a host serves again, even though a repair attempt counts as an
-/// orderly change.
+/// Whether the service is down. Its condition becomes `Ok` while a repair is being attempted, as in any normal update,
+/// so an existing outage (`was_down`) is continued until a host serves again.
 fn is_down(service: &v1::ServiceStatus, was_down: bool) -> bool {
     let capacity = service.capacity();
     let is_planned = service.active.iter().flat_map(|it| &it.downtime).any(|downtime| downtime.stopped);
     match capacity.condition {
         Condition::Down => was_down || !is_planned || service.needs_person(),
-        Condition::Ok => was_down && capacity.serving == 0 && 0 < capacity.expected,
+        Condition::Ok => was_down && capacity.serving == 0 && capacity.expected > 0,
         Condition::Degraded | Condition::Stopped => false,
     }
 }
 
 fn problem_of(hold: &v1::Hold) -> Problem {
-    // These pairs alternate while a host keeps retrying, which must not reset the timer.
+    // Give each of these pairs of holds one name. They alternate while a host keeps retrying, which must not reset the
+    // timer.
     let name = match hold.name.as_str() {
         "changing" => "retry_later",
         "no_free_slot" => "budget_spent",
         name => name,
     };
-    // The next gate needs its own message, however soon it follows.
+    // Include the gate's name, so that each gate gets its own message, even if it directly follows another.
     let name = hold.gate.as_ref().map_or_else(|| name.to_owned(), |gate| format!("{name} {gate}"));
     Problem::Hold { name, rollout: hold.rollout.map(RolloutId) }
 }
@@ -149,17 +155,17 @@ fn problem_of(hold: &v1::Hold) -> Problem {
 mod tests {
     use model::{
         Revision,
-        fleet::{Act, Command, Fleet, LEVEL_3, Subscription},
+        fleet::{Command, Fleet, LEVEL_3, Mutation, Subscription},
         time::WallTime,
     };
 
     use super::*;
 
-    fn status(words: &str) -> v1::StatusResponse {
+    fn status(spec: &str) -> v1::StatusResponse {
         let mut host = v1::HostStatus { current: Some(Default::default()), ..Default::default() };
         let mut service = v1::ServiceStatus { service: "web".into(), ..Default::default() };
         host.set_availability(v1::Availability::In);
-        for word in words.split('+') {
+        for word in spec.split('+') {
             match word {
                 "ok" => (),
                 "stalled" => service.jobs.push(v1::JobStatus { stalled: true, ..Default::default() }),
@@ -189,10 +195,10 @@ mod tests {
     }
 
     /// `host=20` and `ca=20` are certificates with 20 days left.
-    fn warnings(words: &str) -> BTreeMap<Problem, Message> {
+    fn warnings(spec: &str) -> BTreeMap<Problem, Message> {
         let now = std::time::UNIX_EPOCH;
         let expiry = |prefix: &str| {
-            let days: u64 = words.split('+').find_map(|word| word.strip_prefix(prefix))?.parse().ok()?;
+            let days: u64 = spec.split('+').find_map(|word| word.strip_prefix(prefix))?.parse().ok()?;
             Some(tls::Expiry(now + Duration::from_secs(days * 86_400)))
         };
         let expiries = tls::Expiries { certificate: expiry("host="), ca: expiry("ca=") };
@@ -201,11 +207,15 @@ mod tests {
 
     fn apply(fleet: &mut Fleet, change: OutboxChange) {
         let sequence = fleet.revision.0 + 1;
-        let act = Act::Outbox(change);
-        fleet.apply(Revision(sequence), &Command { proposer: "h1/x".into(), sequence, at: WallTime(0), act });
+        let mutation = Mutation::Outbox(change);
+        fleet.apply(
+            Revision(sequence),
+            &Command { proposer: "h1/x".into(), sequence, at: WallTime(0), mutation },
+        );
     }
 
-    /// Each word is the status of one second, and `|` is a change of leader.
+    /// Runs `script`, and returns the kinds of the queued messages. Each word of the script is the status during one
+    /// second, and `|` is a change of leader.
     fn sent(after_ms: u64, script: &str) -> String {
         let mut fleet = Fleet::default();
         fleet.level = LEVEL_3;
@@ -213,11 +223,11 @@ mod tests {
         apply(&mut fleet, OutboxChange::Subscribe("a".into(), subscription));
         for term in script.split(" | ") {
             let mut tracker = Tracker::new(Duration::from_secs(1));
-            for (second, words) in (0..).zip(term.split(' ')) {
-                let mut warnings = warnings(words);
-                warnings.extend(crate::notifications::jobs::warnings(&status(words), &fleet.outbox));
+            for (second, spec) in (0..).zip(term.split(' ')) {
+                let mut warnings = warnings(spec);
+                warnings.extend(crate::notifications::jobs::warnings(&status(spec), &fleet.outbox));
                 for change in
-                    tracker.observe(&status(words), &warnings, &fleet.outbox, Timestamp(second * 1000))
+                    tracker.observe(&status(spec), &warnings, &fleet.outbox, Timestamp(second * 1000))
                 {
                     apply(&mut fleet, change);
                 }

@@ -63,7 +63,8 @@ async fn commit_all(link: &Link, changes: Vec<OutboxChange>) -> Result<(), Strin
     Ok(())
 }
 
-/// The status of a large fleet is expensive, so it is built only as often as the shortest `after` requires.
+/// How often to build the fleet's status, which is expensive in a large fleet. The interval follows the shortest
+/// `notify.NAME.after` delay. `None` if no target subscribes to problems.
 fn status_interval(fleet: &Fleet) -> Option<Duration> {
     let subscriptions = fleet.outbox.targets.values().map(|target| target.subscription);
     let after_ms = subscriptions.filter(|it| it.needs_person || it.down).map(|it| it.after_ms).min()?;
@@ -72,7 +73,8 @@ fn status_interval(fleet: &Fleet) -> Option<Duration> {
 
 /// Adds and updates targets from the leader's configuration. A target is removed only when no host configures it any more.
 fn target_changes(context: &Context, fleet: &Fleet) -> Vec<OutboxChange> {
-    let (settings, known) = (context.configuration.settings(), &fleet.outbox.targets);
+    let settings = context.configuration.settings();
+    let known = &fleet.outbox.targets;
     let changed = settings.notify.iter().filter_map(|(name, target)| {
         let wanted = subscription(target);
         let is_current = known.get(name).is_some_and(|it| it.subscription == wanted);

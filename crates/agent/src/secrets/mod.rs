@@ -8,7 +8,7 @@ use host::{clock, driver::Reporter as _, ledger, secrets::store::Store};
 use model::{
     Backoff, ServiceName,
     fleet::{Assignment, Report, ServiceAssignment},
-    secrets::{self, Assigned, BatchId, Held},
+    secrets::{self, AssignedSecrets, BatchId, StoredSecrets},
 };
 use tokio::{
     sync::watch,
@@ -18,7 +18,7 @@ use tokio::{
 use crate::{cluster::link::Link, context::Context, tasks::Task};
 
 const BACKOFF: Backoff = Backoff { first: Duration::from_millis(200), max: Duration::from_secs(10) };
-/// The interval for deleting unclaimed values, and for repairing files.
+/// The interval for deleting unused secret values, and for repairing the files that store secrets.
 const INTERVAL: Duration = Duration::from_secs(30);
 /// A failed fetch is reported only after this many attempts, because a peer may still be fetching too.
 const QUIET_ATTEMPTS: u32 = 3;
@@ -30,11 +30,14 @@ pub(crate) async fn run(
     link: Link,
     mut assignments: watch::Receiver<Arc<Assignment>>,
 ) {
-    let (mut failures, mut reloads) = (0, context.configuration.reloads());
+    let mut failures = 0;
+    let mut reloads = context.configuration.reloads();
     loop {
         let assignment = assignments.borrow_and_update().clone();
-        let (mut is_done, mut error) = (true, None);
-        for (service, own) in assignment.services.iter().filter(|_| link.is_mine(assignment.state.as_deref()))
+        let mut is_done = true;
+        let mut error = None;
+        for (service, service_assignment) in
+            assignment.services.iter().filter(|_| link.is_own_state(assignment.state.as_deref()))
         {
             let assigned = assignment.secrets.get(service).cloned().unwrap_or_default();
             let store = Store::of(&context.settings.agent.state_dir, service);
@@ -42,8 +45,8 @@ pub(crate) async fn run(
                 continue;
             }
             let copy = LocalCopy { context: &context, link: &link, service, store, assigned: &assigned };
-            error = copy.prune(&assignment, own).err().or(error);
-            is_done &= copy.update(QUIET_ATTEMPTS <= failures).await;
+            error = copy.prune(&assignment, service_assignment).err().or(error);
+            is_done &= copy.update(failures >= QUIET_ATTEMPTS).await;
         }
         task.record(error.as_ref());
         failures = if is_done { 0 } else { failures + 1 };
@@ -55,12 +58,15 @@ pub(crate) async fn run(
     }
 }
 
-/// Why this host takes no new secrets for the service. A variable can run code, so the rule is that of `run`.
+/// The reason why this host refuses new secrets for the service, if it does. An environment variable can make a program
+/// execute code, so secrets are accepted only where the `run` command is allowed.
 pub(crate) fn refusal(context: &Context, service: &ServiceName) -> Option<String> {
     let settings = context.configuration.settings();
-    let Some(own) = settings.services.get(service) else { return Some(format!("it does not run {service}")) };
-    let why = if own.programs.run.is_some() { "it has run = false" } else { "it requires signatures" };
-    (!own.allows_run())
+    let Some(configured) = settings.services.get(service) else {
+        return Some(format!("it does not run {service}"));
+    };
+    let why = if configured.programs.run.is_some() { "it has run = false" } else { "it requires signatures" };
+    (!configured.allows_run())
         .then(|| format!("{why}; set service.{service}.run = true there, and reload its agent"))
 }
 
@@ -70,16 +76,20 @@ struct LocalCopy<'a> {
     link: &'a Link,
     service: &'a ServiceName,
     store: Store,
-    assigned: &'a Assigned,
+    assigned: &'a AssignedSecrets,
 }
 
 impl LocalCopy<'_> {
-    fn prune(&self, assignment: &Assignment, own: &ServiceAssignment) -> Result<(), String> {
+    fn prune(&self, assignment: &Assignment, service_assignment: &ServiceAssignment) -> Result<(), String> {
         atomicfile::blocking(|| {
             let dir = ledger::service_dir(&self.context.settings.agent.state_dir, self.service);
             let ledger = ledger::load(&dir).map_err(|error| error.to_string())?;
-            let granted = own.change.iter().flat_map(|change| [&change.to, &change.from]).flatten();
-            let releases = ledger.releases().chain(granted).chain(own.migrate.as_ref().map(|it| &it.release));
+            let granted =
+                service_assignment.change.iter().flat_map(|change| [&change.to, &change.from]).flatten();
+            let releases = ledger
+                .releases()
+                .chain(granted)
+                .chain(service_assignment.migrate.as_ref().map(|it| &it.release));
             let jobs = assignment.jobs.get(self.service).into_iter().flat_map(|jobs| &jobs.runs);
             let releases = releases.chain(jobs.map(|run| &run.release));
             let mut in_use: BTreeSet<_> = releases.filter_map(|release| release.secrets).collect();
@@ -95,14 +105,14 @@ impl LocalCopy<'_> {
     async fn update(&self, reports_failure: bool) -> bool {
         let refused = refusal(self.context, self.service).filter(|_| !self.assigned.values().is_empty());
         let fetched = if refused.is_none() { self.fetch().await } else { Ok(()) };
-        let held = atomicfile::blocking(|| self.store.assemble(self.assigned, refused.is_none()));
-        let is_done = fetched.is_ok() && held.trouble.is_none();
-        let trouble = refused.or(held.trouble).or(fetched.err().filter(|_| reports_failure));
-        let held = Held { trouble, ..held };
-        if held == self.assigned.held {
+        let holdings = atomicfile::blocking(|| self.store.assemble(self.assigned, refused.is_none()));
+        let is_done = fetched.is_ok() && holdings.fetch_error.is_none();
+        let problem = refused.or(holdings.fetch_error).or(fetched.err().filter(|_| reports_failure));
+        let holdings = StoredSecrets { fetch_error: problem, ..holdings };
+        if holdings == self.assigned.stored {
             return is_done;
         }
-        let report = self.link.report(self.service.clone(), Report::Secrets(held));
+        let report = self.link.report(self.service.clone(), Report::Secrets(holdings));
         timeout(REPORT_TIMEOUT, report).await.is_ok() && is_done
     }
 

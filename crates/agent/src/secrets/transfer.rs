@@ -1,4 +1,4 @@
-//! Passes values between granted hosts, directly and only after both have verified each other.
+//! Passes secret values directly between hosts that were granted them, and only after both have verified each other.
 
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
@@ -8,7 +8,7 @@ use model::{HostId, ServiceName, secrets::BatchId};
 use tonic::Status;
 
 use crate::{
-    cluster::link::{Link, within},
+    cluster::link::{Link, with_timeout},
     context::Context,
 };
 
@@ -23,16 +23,16 @@ pub(crate) async fn hosts(link: &Link, service: &ServiceName) -> Result<Vec<v1::
         return Ok(api::service_secrets(&fleet, service).unwrap_or_default().hosts);
     }
     let leader = link.leader().ok_or_else(|| Status::unavailable("no leader is known"))?;
-    let mut client = DeployinatorClient::new(link.connections().to(leader));
+    let mut client = DeployinatorClient::new(link.connections().get(leader));
     let request = v1::ListSecretsRequest { service: Some(service.to_string()) };
-    let listed = within(TIMEOUT, client.list_secrets(request)).await?.into_inner();
+    let listed = with_timeout(TIMEOUT, client.list_secrets(request)).await?.into_inner();
     if listed.stale {
         return Err(Status::unavailable(listed.stale_reason));
     }
     Ok(listed.services.into_iter().flat_map(|it| it.hosts).collect())
 }
 
-/// Some of the other granted hosts, the most promising first.
+/// Up to `MAX_SOURCES` other granted hosts. Those that are reachable and have all values come first.
 pub(super) async fn sources(link: &Link, service: &ServiceName) -> Result<Vec<(HostId, SocketAddr)>, String> {
     let mut hosts = hosts(link, service)
         .await
@@ -58,7 +58,7 @@ pub(super) async fn request(
         TransferClient::new(channel.ok_or_else(|| Status::failed_precondition("secrets need TLS"))?);
     let values = wanted.iter().map(|(batch, name)| wire(batch, name, String::new())).collect();
     let request = v1::SecretValues { service: service.to_string(), values };
-    let mut values = from_wire(within(TIMEOUT, client.secrets(request)).await?.into_inner().values);
+    let mut values = from_wire(with_timeout(TIMEOUT, client.secrets(request)).await?.into_inner().values);
     values.retain(|batch, values| {
         values.retain(|name, value| {
             wanted.contains(&(batch, name)) && model::secrets::check_value(name, value).is_ok()

@@ -1,4 +1,6 @@
-//! Chooses the release whose port and instances a host machine is set up for.
+//! Chooses the release whose port and instances a host machine is set up for, and builds notices about its definition.
+//!
+//! A [`Table`] is this host's `[service.NAME]` configuration. A release's definition supplies the keys that it omits.
 
 use std::path::Path;
 
@@ -6,40 +8,42 @@ use config::Definition;
 use host::{checks, data::Data, driver::DefinedChecks};
 use model::{Release, ServiceName, fleet::ServiceAssignment, host::Ledger};
 
-use super::{Running, RunningServices};
+use super::{RunningService, RunningServices};
 use crate::configuration::{Keys, service::Table};
 
-/// The host's table, completed for the release that starts next. [`Table::towards`] decides when that takes effect.
-pub(super) fn defined(
+/// Fills in `table` from the release that starts next. [`Table::updated_from`] decides when the result takes effect.
+pub(super) fn for_next_release(
     table: Table,
     name: &ServiceName,
     ledger: &Ledger,
     assigned: Option<&ServiceAssignment>,
 ) -> Table {
     let granted = assigned.and_then(|assigned| assigned.change.as_ref()?.to.as_ref());
-    // A host without a release needs the port already to check its balancer, and to run the migration.
+    // Fall back to a staged release: a host that runs nothing yet needs the port to check its balancer and to migrate.
     let staged = assigned.and_then(|assigned| assigned.stage.first());
     let next = granted.filter(|_| ledger.change.is_none()).or(ledger.front_release()).or(staged);
     let checks = DefinedChecks::of(ledger.releases().chain(granted), name, &table.settings);
-    Table { checks, ..table.placed(&keys_of(next, name)) }
+    Table { checks, ..table.with_placement(&keys_of(next, name)) }
 }
 
-/// The host's table, completed for the processes that an earlier run of the agent has started with `started`.
+/// Fills in `table` to match the processes that an earlier run of the agent started. `started` has the configuration
+/// keys that were recorded at that start.
 pub(super) fn as_started(table: Table, name: &ServiceName, ledger: &Ledger, started: Option<&Keys>) -> Table {
     let is_changing =
         ledger.change.is_some() && ledger.releases().any(|release| release.definition.is_some());
     let keys =
         started.filter(|_| is_changing).cloned().unwrap_or_else(|| keys_of(ledger.front_release(), name));
     let checks = DefinedChecks::of(ledger.releases(), name, &table.settings);
-    with_last_port(Table { checks, ..table.placed(&keys) }, ledger, started.unwrap_or(&keys))
+    with_last_port(Table { checks, ..table.with_placement(&keys) }, ledger, started.unwrap_or(&keys))
 }
 
-/// Keeps a service on its port if that key was removed from the host's files before a release has set it.
+/// Keeps a service on the port that it was started with, if `port` was removed from the host's configuration and no
+/// release defines one yet.
 pub(super) fn with_last_port(table: Table, ledger: &Ledger, started: &Keys) -> Table {
     let lacks_port =
         table.settings.port().is_none() && table.settings.conflict(&Definition::default()).is_some();
     match started.get_key_value("port").filter(|_| lacks_port && !ledger.is_idle()) {
-        Some((key, port)) => table.placed(&[(key.clone(), port.clone())].into()),
+        Some((key, port)) => table.with_placement(&[(key.clone(), port.clone())].into()),
         None => table,
     }
 }
@@ -48,31 +52,40 @@ fn keys_of(release: Option<&Release>, name: &ServiceName) -> Keys {
     release.and_then(|release| release.service(name)).map(|service| service.keys.clone()).unwrap_or_default()
 }
 
-/// Names the keys of the current release that this host sets to other values.
+/// A notice that lists the keys of the current release's definition that this host's configuration overrides.
 pub(super) fn override_notice(
     name: &ServiceName,
-    running: &Running,
-    own: &config::Service,
+    running: &RunningService,
+    configured: &config::Service,
 ) -> Option<String> {
     let (release, _) = running.world.definitions.front()?;
-    host::checks::definition::override_warning(own, name, &release)
+    host::checks::definition::override_warning(configured, name, &release)
 }
 
-/// Names a persistent folder that an earlier service has too, but cannot share with this one.
-pub(super) fn unshared_notice(state: &Path, name: &ServiceName, roster: &RunningServices) -> Option<String> {
-    let own = roster.get(name)?;
-    let (release, definition) = own.world.definitions.front()?;
-    roster.range(..name).find_map(|(other, running)| {
-        let (_, theirs) = running.world.definitions.front().filter(|_| release.service(other).is_some())?;
-        let folder = definition.persistent.iter().find(|folder| theirs.persistent.contains(folder))?;
+/// A notice if another service declares the same persistent folder as `name`, but the two cannot share it. Only
+/// services that sort before `name` are compared, so that each pair is reported once.
+pub(super) fn unshared_notice(
+    state: &Path,
+    name: &ServiceName,
+    running_services: &RunningServices,
+) -> Option<String> {
+    let this_service = running_services.get(name)?;
+    let (release, definition) = this_service.world.definitions.front()?;
+    running_services.range(..name).find_map(|(other, running)| {
+        let (_, other_definition) =
+            running.world.definitions.front().filter(|_| release.service(other).is_some())?;
+        let folder =
+            definition.persistent.iter().find(|folder| other_definition.persistent.contains(folder))?;
         let locate =
             |service, definition| Data::of(state, service).locate_for(definition, folder).canonicalize().ok();
-        let can_share = definition.container && theirs.container;
+        let can_share = definition.container && other_definition.container;
         let why = if release.id.is_image() && !can_share {
             "an image's services share one only with container = {}"
-        } else if !can_share && own.table.settings.programs.user != running.table.settings.programs.user {
+        } else if !can_share
+            && this_service.table.settings.programs.user != running.table.settings.programs.user
+        {
             "their accounts differ"
-        } else if locate(name, &definition)? != locate(other, &theirs)? {
+        } else if locate(name, &definition)? != locate(other, &other_definition)? {
             "both existed before, and folders are never merged"
         } else {
             return None;
@@ -84,26 +97,27 @@ pub(super) fn unshared_notice(state: &Path, name: &ServiceName, roster: &Running
     })
 }
 
-/// Names the data that earlier releases have left.
+/// A notice that lists data from earlier releases that is in no persistent folder of the current release.
 pub(super) fn unused_data_notice(
     state: &Path,
     name: &ServiceName,
-    roster: &RunningServices,
+    running_services: &RunningServices,
 ) -> Option<String> {
-    let folders = |running: &Running| Some(running.world.definitions.front()?.1.persistent);
-    let mut unused = Data::of(state, name).unused(&folders(roster.get(name)?)?);
-    // Another service may use it through a link.
-    for (other, running) in roster {
+    let folders = |running: &RunningService| Some(running.world.definitions.front()?.1.persistent);
+    let mut unused = Data::of(state, name).unused(&folders(running_services.get(name)?)?);
+    // Omit paths that another service uses through a link.
+    for (other, running) in running_services {
         let data = Data::of(state, other);
         let names = folders(running).unwrap_or_default();
         unused.retain(|path| !data.is_used(&names, path) && !data.shared().is_used(&names, path));
     }
-    // After a rollback, a shared folder may stand in place of the service's own.
-    let own = Data::of(state, name);
-    let (_, definition) = roster.get(name)?.world.definitions.front()?;
+    // After a rollback, the service may use a shared folder instead of its own, whose data is then unused.
+    let own_data = Data::of(state, name);
+    let (_, definition) = running_services.get(name)?.world.definitions.front()?;
     for folder in &definition.persistent {
-        let path = own.locate(&definition.persistent, folder);
-        let is_replaced = path.canonicalize().ok() != own.locate_for(&definition, folder).canonicalize().ok();
+        let path = own_data.locate(&definition.persistent, folder);
+        let is_replaced =
+            path.canonicalize().ok() != own_data.locate_for(&definition, folder).canonicalize().ok();
         if is_replaced && path.exists() && host::data::has_more_than_placeholders(&path) {
             unused.insert(path);
         }
@@ -118,10 +132,14 @@ pub(super) fn kept_folders_notice(state: &Path, name: &ServiceName) -> Option<St
     Some(format!(
         "keeps the files that {name} wrote where a persistent folder was only writable, by release, in {}. The running \
          release may still use its own",
-        Data::of(state, name).kept()?.display()
+        Data::of(state, name).retained_dir()?.display()
     ))
 }
 
-pub(super) fn limits_notice(name: &ServiceName, running: &Running, own: &config::Service) -> Option<String> {
-    checks::definition::limits_warning(own, name, &running.world.definitions.front()?.0)
+pub(super) fn limits_notice(
+    name: &ServiceName,
+    running: &RunningService,
+    configured: &config::Service,
+) -> Option<String> {
+    checks::definition::limits_warning(configured, name, &running.world.definitions.front()?.0)
 }

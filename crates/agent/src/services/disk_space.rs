@@ -1,4 +1,4 @@
-//! Keeps the state directory's reserve filled, and reports a full disk.
+//! Reserves disk space in the state directory for restarts and rollbacks, and reports a full disk.
 
 use std::{
     path::{Path, PathBuf},
@@ -10,7 +10,7 @@ use host::checks::has_room;
 
 use crate::tasks::Periodic;
 
-/// Fills the reserve whenever that does not make the disk count as full.
+/// The task that refills the reserve, unless the space left afterwards would count as a full disk.
 pub(crate) struct DiskReserve {
     pub(crate) state_dir: PathBuf,
 }
@@ -31,7 +31,7 @@ impl Periodic for DiskReserve {
     }
 }
 
-/// The notice that makes `status --check` fail.
+/// The notice about a full disk. It makes `status --check` fail.
 pub(super) fn notice(state_dir: &Path) -> Option<String> {
     (!has_room(state_dir, 1)).then(|| {
         format!(

@@ -8,7 +8,7 @@ use std::{fs, path::Path, sync::Arc, time::Duration};
 use config::Settings;
 use model::{
     Policy, ServiceName,
-    fleet::{Act, LEVEL_5, Operator, Reply, Request, Rights},
+    fleet::{LEVEL_5, Mutation, Operator, Reply, Request, Rights},
 };
 use ports::fault::Chain;
 use tokio::time::sleep;
@@ -17,7 +17,7 @@ use crate::{cluster::link::Link, context::Context, tasks::Periodic};
 
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// Each refused proposal adds a log entry, and the cause may last for days.
+/// The pause after a refusal. It is long, because each attempt adds a log entry, and the cause may last for days.
 const REFUSED_PAUSE: Duration = Duration::from_secs(30);
 
 /// The task that proposes this host's first policies.
@@ -51,8 +51,8 @@ impl Periodic for FirstPolicies {
     }
 }
 
-/// Returns once the service needs no first policy from this host. The caller limits the time.
-pub(crate) async fn settle(context: &Context, link: &Link, service: &ServiceName) {
+/// Retries until the first policy is applied, or this host has none to propose. The caller must set a timeout.
+pub(crate) async fn ensure_applied(context: &Context, link: &Link, service: &ServiceName) {
     while propose(context, link, service).await != Ok(Progress::Done) {
         sleep(RETRY_PAUSE).await;
     }
@@ -71,7 +71,7 @@ async fn propose(context: &Context, link: &Link, service: &ServiceName) -> Resul
         return Ok(Progress::Done);
     };
     let fleet = link.node().state().borrow().clone();
-    let is_new = fleet.services.get(service).is_some_and(model::fleet::Service::takes_first_policy);
+    let is_new = fleet.services.get(service).is_some_and(model::fleet::Service::accepts_first_policy);
     if !is_new || !link.voter_hosts().contains(link.host()) {
         return Ok(Progress::Done);
     }
@@ -84,8 +84,9 @@ async fn propose(context: &Context, link: &Link, service: &ServiceName) -> Resul
         return Ok(Progress::Done);
     }
     let by = Operator { rights: Rights::ALL, ..Operator::new(link.host().as_str(), "first_policy") };
-    let act = Act::Ask { service: service.clone(), by, request: Request::SetFirstPolicy { policy } };
-    match link.propose(act, PROPOSAL_TIMEOUT).await {
+    let mutation =
+        Mutation::Request { service: service.clone(), by, request: Request::SetFirstPolicy { policy } };
+    match link.propose(mutation, PROPOSAL_TIMEOUT).await {
         Ok((_, Reply::Refused(refusal))) => Err(failed(refusal.to_string())),
         Ok(_) => Ok(Progress::Done),
         Err(error) => Err(failed(Chain(&error).to_string())),

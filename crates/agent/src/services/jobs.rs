@@ -1,6 +1,6 @@
 //! Starts the jobs that the fleet grants to this host, and reports their results.
 //!
-//! Each grant has one task, which alone starts the command and reports its end. So no report can overtake a start.
+//! One task per grant both starts the command and reports its end, so the end is never reported before the start.
 
 use std::{collections::BTreeSet, io, time::Duration};
 
@@ -19,13 +19,14 @@ use supervisor::runs::Run;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
-use super::{Running, Services, declarations};
+use super::{RunningService, Services, declarations};
 use crate::tasks::Task;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
-/// After an answer that took longer, an operator may have freed the lock.
-const FRESH_ANSWER: Duration = Duration::from_secs(5);
+/// If the permission to start takes longer than this to arrive, an operator may have force-released the job's lock
+/// meanwhile, so the assignment must confirm the start.
+const MAX_REPLY_DELAY: Duration = Duration::from_secs(5);
 
 pub(crate) async fn run(task: Task, services: Services) {
     tokio::join!(follow_grants(&services), report_running_jobs(&task, &services));
@@ -33,32 +34,32 @@ pub(crate) async fn run(task: Task, services: Services) {
 
 async fn follow_grants(services: &Services) {
     let mut assignments = services.assignments.clone();
-    let mut known = BTreeSet::new();
+    let mut followed = BTreeSet::new();
     let mut tasks = FuturesUnordered::new();
     loop {
         let assignment = assignments.borrow_and_update().clone();
-        let is_mine = services.link.is_mine(assignment.state.as_deref());
+        let is_mine = services.link.is_own_state(assignment.state.as_deref());
         for (service, assigned) in assignment.jobs.iter().filter(|_| is_mine) {
             for run in &assigned.runs {
-                if known.insert(run.id()) {
+                if followed.insert(run.id()) {
                     tasks.push(Grant { services, service: service.clone(), run: run.clone() }.follow());
                 }
             }
         }
         tokio::select! {
             changed = assignments.changed() => if changed.is_err() { return },
-            Some(id) = tasks.next() => { known.remove(&id); }
+            Some(id) = tasks.next() => { followed.remove(&id); }
         }
     }
 }
 
-/// Tells a recovered cluster which jobs still run here, for as long as it asks.
+/// Reports the jobs that still run on this host while the assignment has `must_report`, as after a cluster recovery.
 async fn report_running_jobs(task: &Task, services: &Services) {
     let Services { context, link, .. } = services;
     let mut assignments = services.assignments.clone();
-    while assignments.wait_for(|now| now.jobs.values().any(|jobs| jobs.must_report)).await.is_ok() {
+    while assignments.wait_for(|latest| latest.jobs.values().any(|jobs| jobs.must_report)).await.is_ok() {
         let assignment = assignments.borrow().clone();
-        let is_mine = link.is_mine(assignment.state.as_deref());
+        let is_mine = link.is_own_state(assignment.state.as_deref());
         for (service, _) in assignment.jobs.iter().filter(|(_, jobs)| is_mine && jobs.must_report) {
             let running = jobs::running(&context.settings.agent.state_dir, service);
             task.record(running.as_ref().err());
@@ -78,7 +79,7 @@ struct Grant<'a> {
 }
 
 impl Grant<'_> {
-    /// Returns the run's id once the grant is gone.
+    /// Runs the job, and reports its end until the fleet removes the grant. Returns the run's id.
     async fn follow(self) -> String {
         let (end, duration) = match self.start().await {
             Ok(()) => self.wait_for_end().await,
@@ -93,7 +94,7 @@ impl Grant<'_> {
         self.run.id()
     }
 
-    /// The grant as the latest assignment has it.
+    /// This grant's entry in the latest assignment, or `None` if the fleet has removed it.
     fn assigned(&self) -> Option<JobRun> {
         let assignment = self.services.assignments.borrow();
         assignment.jobs.get(&self.service)?.runs.iter().find(|run| run.id() == self.run.id()).cloned()
@@ -108,7 +109,8 @@ impl Grant<'_> {
         let context = &self.services.context;
         while self.awaits_start() {
             if let Some(running) = self.allowed_service() {
-                // A failure uses up the due time too. Otherwise it would be granted again and again, unnoticed.
+                // Ask to start even if the preparation fails, so that the scheduled run is recorded as failed.
+                // Otherwise the fleet would grant it again and again, and the failure would go unnoticed.
                 let prepared =
                     PreparedJob::new(&running.world, &self.service, &self.run, self.options(&running)).await;
                 let _delays_shutdown = context.job_starts.token();
@@ -123,14 +125,15 @@ impl Grant<'_> {
         Ok(())
     }
 
-    /// The fleet may not know yet that this host declines jobs. Once it does, it revokes the grant.
-    fn allowed_service(&self) -> Option<Running> {
-        let mut roster = self.services.roster.borrow().clone();
-        let declared = declarations(&self.services.context, &roster).remove(&self.service)?;
-        roster.remove(&self.service).filter(|_| !declared.declines_jobs)
+    /// The job's service, unless this host declines jobs. The fleet may grant a job before it learns of that setting,
+    /// and revokes the grant afterwards.
+    fn allowed_service(&self) -> Option<RunningService> {
+        let mut running_services = self.services.running_services.borrow().clone();
+        let declared = declarations(&self.services.context, &running_services).remove(&self.service)?;
+        running_services.remove(&self.service).filter(|_| !declared.declines_jobs)
     }
 
-    fn options(&self, running: &Running) -> JobOptions {
+    fn options(&self, running: &RunningService) -> JobOptions {
         let (by, at) = match &self.run.trigger {
             JobTrigger::Due(due) => ("schedule", *due),
             JobTrigger::Operator(name) => (name.as_str(), self.run.granted_at),
@@ -145,12 +148,12 @@ impl Grant<'_> {
     }
 
     async fn ask_to_start(&self) -> bool {
-        let asked = Instant::now();
+        let requested_at = Instant::now();
         let start = JobReport::Start { job: self.run.job.clone(), fence: self.run.fence };
         if self.report(start).await != Answer::Accepted {
             return false;
         }
-        while asked.elapsed() > FRESH_ANSWER && self.awaits_start() {
+        while requested_at.elapsed() > MAX_REPLY_DELAY && self.awaits_start() {
             sleep(POLL_INTERVAL).await;
         }
         self.assigned().is_some()
@@ -166,7 +169,8 @@ impl Grant<'_> {
                     Some(end) => return (end, status.duration),
                     None => run.enforce_timeout(),
                 },
-                // The record is written before the keeper is spawned, so the command cannot start any more.
+                // A run's record is written before its keeper is spawned, so without a record the command will never
+                // start.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {
                     let reason =
                         "its host has no record of it; the agent may have died before the start".into();

@@ -18,19 +18,20 @@ use crate::{
 };
 
 const BACKOFF: Backoff = Backoff { first: Duration::from_secs(1), max: Duration::from_secs(60) };
-/// About ten minutes. An agent without the permissions of Auto Scaling must not call it forever.
+/// Gives up after about ten minutes, so that an agent without Auto Scaling permissions does not retry forever.
 const MAX_FAILURES: u32 = 15;
-/// About half a minute. The group may not wait yet; after a restart of the agent, it never will.
+/// The attempts to complete a hook that is not active, which take about half a minute. The group may not have activated
+/// the hook yet. If only the agent has restarted, it never will.
 const MAX_EARLY_ATTEMPTS: u32 = 5;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn run(
     context: Arc<Context>,
     distribution: Arc<Distribution>,
-    assigned: watch::Receiver<Arc<Assignment>>,
+    assignments: watch::Receiver<Arc<Assignment>>,
 ) {
     let Some(cloud) = context.adapters.lifecycle(&context.settings) else { return };
-    let host = Host { context, distribution, assigned };
+    let host = Host { context, distribution, assignments };
     for failures in 0..MAX_FAILURES {
         let Err(fault) = host.complete_when_ready(&*cloud).await else { return };
         if failures == 0 {
@@ -43,7 +44,7 @@ pub(crate) async fn run(
 struct Host {
     context: Arc<Context>,
     distribution: Arc<Distribution>,
-    assigned: watch::Receiver<Arc<Assignment>>,
+    assignments: watch::Receiver<Arc<Assignment>>,
 }
 
 impl Host {
@@ -63,10 +64,10 @@ impl Host {
     }
 
     async fn is_ready(&self) -> bool {
-        let assignment = self.assigned.borrow().clone();
+        let assignment = self.assignments.borrow().clone();
         for service in self.context.configuration.settings().services.keys() {
-            let Some(here) = assignment.services.get(service) else { return false };
-            if !is_settled(here) && !self.lacks_release(service).await {
+            let Some(service_assignment) = assignment.services.get(service) else { return false };
+            if !is_settled(service_assignment) && !self.lacks_release(service).await {
                 return false;
             }
         }
@@ -80,6 +81,7 @@ impl Host {
 }
 
 /// Whether the service serves here, or an operator has stopped it or drained the host.
-fn is_settled(here: &ServiceAssignment) -> bool {
-    here.parked || (here.availability == Availability::In && here.current.is_some())
+fn is_settled(service_assignment: &ServiceAssignment) -> bool {
+    service_assignment.parked
+        || (service_assignment.availability == Availability::In && service_assignment.current.is_some())
 }

@@ -1,4 +1,4 @@
-//! This host's services. Each has a runner, which reloads of the configuration start and stop.
+//! This host's services. Each has a runner. Reloading the configuration starts and stops runners as needed.
 
 mod definitions;
 pub(crate) mod disk_space;
@@ -54,21 +54,21 @@ pub(crate) enum ServiceError {
 
 /// A service that this agent runs, as the rest of the agent sees it.
 #[derive(Clone)]
-pub(crate) struct Running {
+pub(crate) struct RunningService {
     /// The service's status report and balancer targets.
-    pub(crate) exit: Drainable,
+    pub(crate) drainable: Drainable,
     /// The service's adapters, used to start one-off commands.
     pub(crate) world: Arc<host::driver::World>,
     pub(crate) failures: watch::Receiver<host::driver::FailureCounts>,
     responder: Option<Arc<ResponderClient>>,
     /// The settings in use.
     pub(crate) table: Table,
-    /// The keys with which the running process was started.
-    started: Keys,
+    /// The configuration keys and values with which the running process was started.
+    started_with: Keys,
 }
 
 /// The services that this agent runs.
-pub(crate) type RunningServices = BTreeMap<ServiceName, Running>;
+pub(crate) type RunningServices = BTreeMap<ServiceName, RunningService>;
 
 /// The runners' shared dependencies.
 #[derive(Clone)]
@@ -78,8 +78,8 @@ pub(crate) struct Services {
     pub(crate) distribution: Arc<Distribution>,
     pub(crate) assignments: watch::Receiver<Arc<Assignment>>,
     /// Notified when the leader should get a status report immediately.
-    pub(crate) moved: Arc<Notify>,
-    pub(crate) roster: watch::Sender<RunningServices>,
+    pub(crate) status_changed: Arc<Notify>,
+    pub(crate) running_services: watch::Sender<RunningServices>,
 }
 
 impl Services {
@@ -119,8 +119,12 @@ impl Services {
 
     /// Opens the services that are not running yet.
     fn open_new(&self, version: &Arc<Version>) -> Vec<Result<Runner, ServiceError>> {
-        let known: ServiceSightings =
-            self.roster.borrow().iter().map(|(name, it)| (name.clone(), it.exit.seen.clone())).collect();
+        let known: ServiceSightings = self
+            .running_services
+            .borrow()
+            .iter()
+            .map(|(name, it)| (name.clone(), it.drainable.sighting.clone()))
+            .collect();
         let names = version.settings.services.keys().filter(|name| !known.contains_key(*name));
         let new: Vec<_> = names.map(|name| (name.clone(), watch::Sender::new(None))).collect();
         let all_reports =
@@ -146,26 +150,30 @@ pub(crate) fn declaration(applied: &config::Service, next: &config::Service) -> 
     }
 }
 
-/// These services' declarations to the fleet. Reads the files, because a change applies them even without a reload.
+/// These services' declarations to the fleet. Uses the configuration files on disk, because the next rollout applies
+/// them even without a reload.
 pub(crate) fn declarations(
     context: &Context,
-    roster: &RunningServices,
+    running_services: &RunningServices,
 ) -> BTreeMap<ServiceName, Declaration> {
     let (disk, _) = context.configuration.on_disk();
-    let declare = |(name, running): (&ServiceName, &Running)| {
+    let declare = |(name, running): (&ServiceName, &RunningService)| {
         let applied = &running.table.settings;
         (name.clone(), declaration(applied, disk.settings.services.get(name).unwrap_or(applied)))
     };
-    roster.iter().map(declare).collect()
+    running_services.iter().map(declare).collect()
 }
 
 /// The balancers that should check this host's services, but do not.
-pub(crate) fn silent_balancers(context: &Context, roster: &RunningServices) -> Vec<api::v1::SilentBalancer> {
+pub(crate) fn silent_balancers(
+    context: &Context,
+    running_services: &RunningServices,
+) -> Vec<api::v1::SilentBalancer> {
     let mut silent = Vec::new();
-    for (name, running) in roster {
+    for (name, running) in running_services {
         let Some(responder) = &running.responder else { continue };
         let is_site = responder.is_site();
-        // The responder of a removed site runs on until the new settings apply.
+        // Skip a site that was removed from the configuration. Its responder runs until the new settings apply.
         if is_site && !context.configuration.has_site(name) {
             continue;
         }
@@ -180,43 +188,49 @@ pub(crate) fn silent_balancers(context: &Context, roster: &RunningServices) -> V
 }
 
 /// Describes how this host differs from its configuration files. `status` prints each notice after the host's name.
-pub(crate) fn notices(context: &Context, roster: &RunningServices) -> Vec<String> {
+pub(crate) fn notices(context: &Context, running_services: &RunningServices) -> Vec<String> {
     let mut notices = Vec::from_iter(context.termination_notice.borrow().clone());
     notices.extend(disk_space::notice(context.state.path()));
     notices.extend(context.configuration.notices());
     let (disk, _) = context.configuration.on_disk();
     let loaded = context.configuration.settings();
-    for (name, running) in roster {
+    for (name, running) in running_services {
         let Some(on_disk) = Table::of(&disk, name) else { continue };
         notices.extend(definitions::override_notice(name, running, &on_disk.settings));
-        notices.extend(definitions::unshared_notice(&loaded.agent.state_dir, name, roster));
-        notices.extend(definitions::unused_data_notice(&loaded.agent.state_dir, name, roster));
+        notices.extend(definitions::unshared_notice(&loaded.agent.state_dir, name, running_services));
+        notices.extend(definitions::unused_data_notice(&loaded.agent.state_dir, name, running_services));
         notices.extend(definitions::kept_folders_notice(&loaded.agent.state_dir, name));
         notices.extend(definitions::limits_notice(name, running, &on_disk.settings));
-        let has_process = running.exit.seen.borrow().as_ref().is_some_and(|seen| seen.pid.is_some());
-        let started = if has_process { &running.started } else { &on_disk.keys };
-        let pending = running.table.pending(started, &on_disk);
-        let moves = pending.iter().any(|key| Scope::of(key) == Scope::Placement);
-        let which = if moves && running.table.settings.beside.is_some() {
+        let has_process =
+            running.drainable.sighting.borrow().as_ref().is_some_and(|sighting| sighting.pid.is_some());
+        let started_with = if has_process { &running.started_with } else { &on_disk.keys };
+        let pending = running.table.pending(started_with, &on_disk);
+        let changes_placement = pending.iter().any(|key| Scope::of(key) == Scope::Placement);
+        let qualifier = if changes_placement && running.table.settings.beside.is_some() {
             " that stops first (policy: beside = false)"
         } else {
             ""
         };
         if !pending.is_empty() {
             notices.push(format!(
-                "applies new settings of {name} at its next change{which}: {}",
+                "applies new settings of {name} at its next change{qualifier}: {}",
                 pending.join(", ")
             ));
         }
     }
-    notices
-        .extend(roster.values().filter_map(|running| running.responder.as_ref()).flat_map(|it| it.notices()));
-    let missing = loaded.services.keys().filter(|name| !roster.contains_key(*name));
+    notices.extend(
+        running_services
+            .values()
+            .filter_map(|running| running.responder.as_ref())
+            .flat_map(|it| it.notices()),
+    );
+    let missing = loaded.services.keys().filter(|name| !running_services.contains_key(*name));
     notices.extend(missing.map(|name| format!("could not load service {name}; see its agent's log")));
     notices.extend(orphans::notices(&loaded));
     notices.extend(isolation::notice());
     notices.extend(config::token_notices(&loaded.people));
-    // On NixOS the boot default differs during each trial, and `status` shows a lasting difference as drift.
+    // Report a pending reboot only for script systems. On NixOS, the running system differs from the boot default
+    // whenever a new system is being tried, and `status` already shows a lasting difference as drift.
     let script =
         loaded.system.as_ref().map(|system| system.kind).filter(|kind| *kind == model::system::Kind::Script);
     notices.extend(

@@ -22,7 +22,7 @@ impl Services {
     /// Attempts each assigned removal, and returns them. No service may be opened meanwhile.
     pub(super) async fn run_removals(&self) -> Removals {
         let assignment = self.assignments.borrow().clone();
-        if self.link.is_mine(assignment.state.as_deref()) {
+        if self.link.is_own_state(assignment.state.as_deref()) {
             for service in assignment.removals.keys() {
                 self.run_removal(service).await;
             }
@@ -36,7 +36,7 @@ impl Services {
         let (on_disk, _) = self.context.configuration.on_disk();
         let is_configured = settings.services.contains_key(service)
             || on_disk.settings.services.contains_key(service)
-            || self.roster.borrow().contains_key(service);
+            || self.running_services.borrow().contains_key(service);
         let state = if is_configured {
             RemovalState::Failed { reason: "it is in the host's configuration".to_owned() }
         } else {
@@ -47,7 +47,7 @@ impl Services {
         };
         if state != assigned.removal.state {
             info!(%service, ?state, "removal of the service");
-            self.moved.notify_one();
+            self.status_changed.notify_one();
             let report = Report::Removal { id: assigned.removal.id, state };
             // The next attempt repeats a lost report.
             let _ = timeout(REPORT_TIMEOUT, self.link.report(service.clone(), report)).await;
@@ -57,7 +57,7 @@ impl Services {
     /// Returns when the removals have changed, or are due for another attempt.
     pub(super) async fn removals_due(&self, attempted: &Removals) {
         let mut assignments = self.assignments.clone();
-        let differs = |now: &Arc<Assignment>| now.removals != *attempted;
+        let differs = |assignment: &Arc<Assignment>| assignment.removals != *attempted;
         tokio::select! {
             true = async { assignments.wait_for(differs).await.is_ok() } => (),
             () = sleep(RETRY_INTERVAL), if !attempted.is_empty() => (),

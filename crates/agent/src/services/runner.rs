@@ -1,6 +1,7 @@
 //! Runs the host state machine of one service, and replaces it when the service's settings change.
 //!
-//! To the machine, a replacement looks like an agent restart: it resumes from its ledger, and no process is touched (P8).
+//! To the machine, a replacement looks like an agent restart: it resumes from its ledger, and no process is touched
+//! (P8 in docs/ARCHITECTURE.md).
 
 use std::{
     path::{Path, PathBuf},
@@ -19,26 +20,26 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
 use super::{
-    Running, ServiceError, Services,
-    definitions::{as_started, defined, with_last_port},
+    RunningService, ServiceError, Services,
+    definitions::{as_started, for_next_release, with_last_port},
 };
 use crate::{
     configuration::{
         Keys, Version,
-        service::{Scope, Situation, Table},
+        service::{Scope, Table, UpdateContext},
     },
     services::host_termination::Drainable,
 };
 use host::wiring::{self, HostContext, Wiring};
 use host::{
     clock,
-    driver::{self, FailureCounts, MachineDeps, Moment, Reconfigure, Worlds},
+    driver::{self, FailureCounts, MachineDeps, Reconfigure, ReloadPoint, Worlds},
     signatures::Guard,
     start_order::{Order, ServiceSightings},
     state_file,
 };
 
-/// Stores the keys with which the process was started, so that a restarted agent can report which have changed.
+/// Stores the settings with which the process was started, so that a restarted agent can report which have changed.
 pub(super) const STARTED_FILE: &str = "started.json";
 
 /// The machine of one service, ready to run.
@@ -52,7 +53,7 @@ pub(super) struct Runner {
 struct Machine {
     host: Host,
     worlds: Worlds,
-    /// The task that keeps the check responder running. The process outlives it.
+    /// The task that keeps the check responder running. Aborting the task does not stop the responder's process.
     responder: Option<AbortOnDropHandle<()>>,
 }
 
@@ -65,13 +66,13 @@ struct ServiceSettings {
     failures: watch::Sender<FailureCounts>,
     reloads: watch::Receiver<Arc<Version>>,
     applied: Table,
-    /// The host's own settings. None once a reload has removed the service.
+    /// The settings from this host's configuration, without the release's. `None` once a reload has removed the service.
     wanted: Option<Table>,
     /// The settings for the next machine.
     next: Option<Table>,
     /// Settings for which building a machine failed.
     refused: Option<Table>,
-    started: Keys,
+    started_with: Keys,
 }
 
 impl Runner {
@@ -85,14 +86,17 @@ impl Runner {
         let applied = Table::of(version, &name).expect("the name comes from this version");
         let order = Order::new(&name, &applied.settings, all_reports);
         let dir = services.context.state.service(&name)?;
-        let started: Option<Keys> = state_file::read(&dir.join(STARTED_FILE)).ok().flatten();
-        let (wanted, next, refused) = (Some(applied.clone()), None, None);
-        let applied = as_started(applied, &name, &ledger::load(&dir)?, started.as_ref());
-        let started = started.unwrap_or_else(|| applied.keys.clone());
+        let started_with: Option<Keys> = state_file::read(&dir.join(STARTED_FILE)).ok().flatten();
+        let wanted = Some(applied.clone());
+        let next = None;
+        let refused = None;
+        let applied = as_started(applied, &name, &ledger::load(&dir)?, started_with.as_ref());
+        let started_with = started_with.unwrap_or_else(|| applied.keys.clone());
         let mut reloads = services.context.configuration.reloads();
         reloads.mark_changed();
-        let situation = Situation { scope: Scope::Launch, started: &started, is_balancer_reloaded: true };
-        let applied = applied.towards(&applied, situation);
+        let update =
+            UpdateContext { scope: Scope::Launch, started_with: &started_with, is_balancer_reloaded: true };
+        let applied = applied.updated_from(&applied, update);
         let settings = ServiceSettings {
             services,
             name,
@@ -104,7 +108,7 @@ impl Runner {
             wanted,
             next,
             refused,
-            started,
+            started_with,
         };
         Ok(Self { machine: settings.build(&settings.applied)?, settings, order })
     }
@@ -113,8 +117,8 @@ impl Runner {
         let Self { mut settings, mut machine, order } = self;
         let context = settings.services.context.clone();
         let report_waiting = |waits_for| {
-            let seen = machine.host.sighting(clock::now());
-            settings.sighting.send_replace(Some(Sighting { waits_for: Some(waits_for), ..seen }));
+            let sighting = machine.host.sighting(clock::now());
+            settings.sighting.send_replace(Some(Sighting { waits_for: Some(waits_for), ..sighting }));
         };
         tokio::select! {
             () = order.wait(machine.host.ledger(), &*machine.worlds.first.supervisor, report_waiting) => (),
@@ -122,9 +126,9 @@ impl Runner {
         }
         let failure = loop {
             let Machine { host, worlds, responder } = machine;
-            let ended = driver::run(host, worlds, settings.deps(), &mut settings).await;
+            let result = driver::run(host, worlds, settings.deps(), &mut settings).await;
             drop(responder);
-            if let Err(error) = ended {
+            if let Err(error) = result {
                 break ServiceError::from(error);
             }
             if context.stop.is_cancelled() {
@@ -132,7 +136,10 @@ impl Runner {
             }
             let Some(next) = settings.next.take() else {
                 info!(service = %settings.name, "the service is not in the configuration; its processes keep running");
-                return settings.services.roster.send_modify(|roster| drop(roster.remove(&settings.name)));
+                return settings
+                    .services
+                    .running_services
+                    .send_modify(|running_services| drop(running_services.remove(&settings.name)));
             };
             machine = match settings.replace(next) {
                 Ok(machine) => machine,
@@ -146,9 +153,9 @@ impl Runner {
 }
 
 impl ServiceSettings {
-    /// Builds a machine from the ledger on disk, and adds the service to the roster.
+    /// Builds a machine from the ledger on disk, and adds the service to the running services.
     fn build(&self, table: &Table) -> Result<Machine, ServiceError> {
-        let Services { context, link, assignments, roster, .. } = &self.services;
+        let Services { context, link, assignments, running_services, .. } = &self.services;
         let ledger = ledger::load(&self.dir)?;
         let mut settings = (*context.configuration.settings()).clone();
         settings.services.insert(self.name.clone(), table.settings.clone());
@@ -185,20 +192,21 @@ impl ServiceSettings {
         )?;
         let targets =
             std::iter::once(&worlds.first).chain(&worlds.second).filter_map(|it| it.balancer.clone());
-        let exit = Drainable {
+        let drainable = Drainable {
             service: self.name.clone(),
-            seen: self.sighting.subscribe(),
+            sighting: self.sighting.subscribe(),
             targets: targets.collect(),
         };
-        let running = Running {
-            exit,
+        let running = RunningService {
+            drainable,
             world: worlds.first.clone(),
             failures: self.failures.subscribe(),
             responder: responder.clone(),
             table: table.clone(),
-            started: self.started.clone(),
+            started_with: self.started_with.clone(),
         };
-        roster.send_modify(|roster| drop(roster.insert(self.name.clone(), running)));
+        running_services
+            .send_modify(|running_services| drop(running_services.insert(self.name.clone(), running)));
         let keep_running =
             |responder: Arc<ResponderClient>| tokio::spawn(async move { responder.keep_running().await });
         let responder = responder.map(keep_running).map(AbortOnDropHandle::new);
@@ -211,7 +219,7 @@ impl ServiceSettings {
             Ok(machine) => {
                 info!(service = %self.name, "applied the new settings");
                 if next.settings.address != self.applied.settings.address {
-                    machine.worlds.first.site.distrust_listeners();
+                    machine.worlds.first.context.distrust_listeners();
                 }
                 self.applied = next;
                 Ok(machine)
@@ -225,7 +233,7 @@ impl ServiceSettings {
     }
 
     fn deps(&self) -> MachineDeps {
-        let Services { context, link, assignments, moved, .. } = self.services.clone();
+        let Services { context, link, assignments, status_changed, .. } = self.services.clone();
         MachineDeps {
             service: self.name.clone(),
             dir: self.dir.clone(),
@@ -233,7 +241,7 @@ impl ServiceSettings {
             assignments,
             sighting: self.sighting.clone(),
             failures: self.failures.clone(),
-            moved,
+            phase_changed: status_changed,
             suspensions: context.suspensions.clone(),
             stop: context.stop.clone(),
         }
@@ -241,14 +249,16 @@ impl ServiceSettings {
 
     fn record_start(&mut self) {
         let file = self.dir.join(STARTED_FILE);
-        if self.started == self.applied.keys && file.exists() {
+        if self.started_with == self.applied.keys && file.exists() {
             return;
         }
-        self.started = self.applied.keys.clone();
-        self.services.roster.send_modify(|roster| {
-            roster.entry(self.name.clone()).and_modify(|running| running.started = self.started.clone());
+        self.started_with = self.applied.keys.clone();
+        self.services.running_services.send_modify(|running_services| {
+            running_services
+                .entry(self.name.clone())
+                .and_modify(|running| running.started_with = self.started_with.clone());
         });
-        if let Err(error) = state_file::write(&file, &self.started) {
+        if let Err(error) = state_file::write(&file, &self.started_with) {
             warn!(error = %Chain(&error), "cannot record the settings that the process starts with");
         }
     }
@@ -269,25 +279,25 @@ impl Reconfigure for ServiceSettings {
         // The keys that came from the release stay as they are.
         let mut defined = self.applied.keys.clone();
         defined.retain(|key, _| !applied.host_keys.contains(key));
-        let wanted = self.wanted.clone().map(|table| table.placed(&defined).settings);
+        let wanted = self.wanted.clone().map(|table| table.with_placement(&defined).settings);
         falls_back
             && applied.beside.is_some()
             && wanted.is_some_and(|it| placement(&it) != placement(applied))
     }
 
-    fn ends_machine(&mut self, ledger: &Ledger, moment: Moment) -> bool {
-        if moment != Moment::Between && self.wanted.is_some() {
+    fn should_stop_machine(&mut self, ledger: &Ledger, moment: ReloadPoint) -> bool {
+        if moment != ReloadPoint::AfterEvent && self.wanted.is_some() {
             let (disk, _) = self.services.context.configuration.on_disk();
             self.wanted = Table::of(&disk, &self.name).or(self.wanted.take());
         }
-        let scope = Scope::at(ledger, moment == Moment::Start);
+        let scope = Scope::allowed_now(ledger, moment == ReloadPoint::Start);
         let assigned = self.services.assignments.borrow().clone();
         let wanted = self
             .wanted
             .clone()
-            .map(|table| defined(table, &self.name, ledger, assigned.services.get(&self.name)));
-        let wanted = wanted.map(|table| with_last_port(table, ledger, &self.started));
-        let ends = match (&wanted, scope) {
+            .map(|table| for_next_release(table, &self.name, ledger, assigned.services.get(&self.name)));
+        let wanted = wanted.map(|table| with_last_port(table, ledger, &self.started_with));
+        let must_stop = match (&wanted, scope) {
             (_, None) => false,
             (Some(wanted), Some(_)) if *wanted == self.applied => false,
             (Some(wanted), Some(scope)) => {
@@ -295,8 +305,8 @@ impl Reconfigure for ServiceSettings {
                     self.reloads.borrow().settings.services.get(&self.name).map(|it| it.balancer.clone());
                 let is_balancer_reloaded =
                     reloaded.as_ref() == self.wanted.as_ref().map(|it| &it.settings.balancer);
-                let situation = Situation { scope, started: &self.started, is_balancer_reloaded };
-                let next = Some(self.applied.towards(wanted, situation));
+                let update = UpdateContext { scope, started_with: &self.started_with, is_balancer_reloaded };
+                let next = Some(self.applied.updated_from(wanted, update));
                 self.next = next.filter(|next| *next != self.applied && self.refused.as_ref() != Some(next));
                 self.next.is_some()
             }
@@ -307,9 +317,9 @@ impl Reconfigure for ServiceSettings {
                 (ledger.change.is_none() || ledger.is_idle()) && !migrates && ledger.reports.is_empty()
             }
         };
-        if !ends && moment == Moment::Start {
+        if !must_stop && moment == ReloadPoint::Start {
             self.record_start();
         }
-        ends
+        must_stop
     }
 }

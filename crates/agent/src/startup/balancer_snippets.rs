@@ -16,13 +16,14 @@ pub(crate) fn snippets(
     let sides = std::iter::once(service.address.port()).chain(service.beside);
     let ports = sides.flat_map(|first| (0..service.instances).map(move |instance| first + instance));
     let targets: Vec<_> = ports.map(|port| SocketAddr::new(service.address.ip(), port)).collect();
-    // The responder answers only after its own probe.
+    // The check responder probes the service before it answers, so the balancer must wait longer than the probe.
     let timeout = match &service.probe {
         Some(ProbeSpec::Http { timeout, .. }) => *timeout,
         _ => Duration::from_secs(2),
     } + Duration::from_secs(1);
-    let (port, interval, CheckBalancer { fall, rise, .. }) =
-        (check.listen.port(), time(check.interval), check);
+    let port = check.listen.port();
+    let interval = time(check.interval);
+    let CheckBalancer { fall, rise, .. } = check;
     format!(
         "\n# HAProxy, service {name}: add the server lines of the other hosts\n{}\
          \n# Caddy 2.9 or later, service {name}: add the addresses of the other hosts\n{}\
@@ -53,10 +54,12 @@ fn haproxy(
         time(timeout),
         targets.len().max(3),
     );
-    let (port, interval) = (listen.port(), time(*interval));
+    let port = listen.port();
+    let interval = time(*interval);
     for target in targets {
-        let address =
-            other_address(check, *target).map(|own| format!(" addr {}", own.ip())).unwrap_or_default();
+        let address = other_address(check, *target)
+            .map(|responder| format!(" addr {}", responder.ip()))
+            .unwrap_or_default();
         let _ = writeln!(
             text,
             "    server {host}-{} {target} check{address} port {port} inter {interval} fall {fall} rise {rise}",
@@ -69,15 +72,15 @@ fn haproxy(
 fn caddy(targets: &[SocketAddr], check: &CheckBalancer, timeout: Duration) -> String {
     let CheckBalancer { listen, interval, fall, rise, .. } = check;
     let upstreams: Vec<_> = targets.iter().map(ToString::to_string).collect();
-    let place = match other_address(check, targets[0]) {
-        Some(own) => format!("health_upstream {own}"),
+    let health_target = match other_address(check, targets[0]) {
+        Some(responder) => format!("health_upstream {responder}"),
         None => format!("health_port {}", listen.port()),
     };
-    // The last two lines buffer small requests. Caddy can cut off the response to one that it streams.
+    // The `@small_body` lines make Caddy buffer small request bodies. If it streams a body, it can cut off the response.
     format!(
         "reverse_proxy {} {{
     health_uri /
-    {place}
+    {health_target}
     health_interval {}
     health_timeout {}
     health_fails {fall}

@@ -168,7 +168,7 @@ pub fn main(version: &'static str) -> ExitCode {
         }
         Command::Init { config } => {
             let arguments = ["run".into(), "--config".into(), config.into()];
-            supervisor::init::run(&host::own_program::this(), &arguments)
+            supervisor::init::run(&host::own_program::current_exe(), &arguments)
                 .map_or_else(|error| fail(&error), ExitCode::from)
         }
         Command::Check { config, connect: true, .. } => {
@@ -237,7 +237,7 @@ fn check(settings: &Settings, describe: bool, metadata_runtime: Option<Runtime>)
     }
     for (name, service) in &settings.services {
         if let Some(config::Balancer::Check(check)) = &service.balancer {
-            let mut service = host::checks::definition::as_serving(settings, name, service);
+            let mut service = host::checks::definition::serving_settings(settings, name, service);
             if service.port().is_none() {
                 println!(
                     "\n# No release of {name} has set its port yet. Replace {EXAMPLE_PORT} below with the port in your deployinator.toml"
@@ -299,23 +299,23 @@ fn man(dir: Option<&Path>) -> io::Result<()> {
 }
 
 async fn cloud_warnings(settings: &Settings) -> Vec<String> {
-    let mut found = Vec::new();
+    let mut warnings = Vec::new();
     let collect = async {
         match adapters::Adapters::open(settings).await {
-            Ok(adapters) => adapters.warnings(settings, &mut found).await,
+            Ok(adapters) => adapters.warnings(settings, &mut warnings).await,
             // Only a warning: the agent's environment may differ from this one.
-            Err(error) => found.push(format!("the agent may not start: {}", Chain(&error))),
+            Err(error) => warnings.push(format!("the agent may not start: {}", Chain(&error))),
         }
     };
     let finished = timeout(adapters::CHECK_TIMEOUT, collect).await;
     if finished.is_err() {
-        found.push("some AWS checks timed out, so this list may be incomplete".to_owned());
+        warnings.push("some AWS checks timed out, so this list may be incomplete".to_owned());
     }
-    found
+    warnings
 }
 
-/// Loads the settings and calls `then`. Keys left to the instance are read from its metadata service, for at most `limit`.
-/// `then` receives the runtime of that lookup, if there was one.
+/// Loads the settings and calls `then`. Settings that default to properties of the cloud instance are read from its
+/// metadata service, with the timeout `limit`. `then` receives the Tokio runtime of that lookup, if there was one.
 fn with_settings(
     path: &Path,
     limit: Duration,
@@ -323,7 +323,7 @@ fn with_settings(
 ) -> ExitCode {
     let mut metadata_runtime = None;
     let resolved = match config::load(path) {
-        Ok(Loaded::Whole(settings)) => Ok(*settings),
+        Ok(Loaded::Complete(settings)) => Ok(*settings),
         Ok(Loaded::Partial(partial)) => {
             let runtime = match single_threaded_runtime() {
                 Ok(runtime) => runtime,
@@ -357,9 +357,9 @@ fn report_problems(problems: &[Problem]) -> ExitCode {
     for problem in problems {
         eprintln!("{problem}");
     }
-    let found = problems.len();
-    if 1 < found {
-        eprintln!("{found} problems; fix them before you start the agent");
+    let count = problems.len();
+    if count > 1 {
+        eprintln!("{count} problems; fix them before you start the agent");
     }
     ExitCode::from(EXIT_USAGE)
 }
@@ -392,7 +392,7 @@ fn run(path: &Path, settings: Settings) -> ExitCode {
         Err(RunError::Refused(refusal)) => refuse(&refusal.0),
         Err(error) => {
             // A full disk causes many different errors, and few of them name the cause.
-            if let Some(full) = host::checks::full(&state) {
+            if let Some(full) = host::checks::disk_full_message(&state) {
                 eprintln!("deployinatord: {full}, and start the agent again");
             }
             fail(&error)
@@ -409,7 +409,7 @@ fn restart_in_place(open_files: Option<u64>) -> RestartError {
     crate::grpc::lower_open_files(open_files);
     let mut args = std::env::args_os();
     let name = args.next().unwrap_or_else(|| "deployinatord".into());
-    RestartError(std::process::Command::new(host::own_program::this()).arg0(name).args(args).exec())
+    RestartError(std::process::Command::new(host::own_program::current_exe()).arg0(name).args(args).exec())
 }
 
 /// The handler is installed at once, because an unhandled SIGHUP would kill the agent while it starts.
@@ -430,7 +430,8 @@ fn reload_on_hangup(configuration: Configuration) -> BoxFuture<'static, ()> {
 }
 
 async fn shutdown_signal() {
-    let (terminate, interrupt) = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()));
+    let terminate = signal(SignalKind::terminate());
+    let interrupt = signal(SignalKind::interrupt());
     match (terminate, interrupt) {
         (Ok(mut terminate), Ok(mut interrupt)) => {
             tokio::select! { _ = terminate.recv() => (), _ = interrupt.recv() => () }

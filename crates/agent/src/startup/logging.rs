@@ -4,8 +4,8 @@ use config::{LogFormat, Settings};
 
 use crate::log_record::Record;
 
-/// Targets that users write in `agent.log`, each with a crate that it also selects. To users, `host` is part of the
-/// agent. The other two keep existing configurations working.
+/// Pairs of a log target in `agent.log` and a crate that the target also selects. `agent` includes `host`, which users
+/// see as part of the agent. `directory` and `program` are old crate names that existing configurations may use.
 const TARGET_ALIASES: [(&str, &str); 3] =
     [("agent", "host"), ("directory", "dirstore"), ("program", "subprocess")];
 

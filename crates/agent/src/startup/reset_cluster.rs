@@ -18,9 +18,10 @@ use rustix::fs::{FlockOperation, flock};
 
 use crate::{host_of, state_dir};
 
-/// The log goes first and the identity last, so that the agent refuses to start after an interrupted reset.
+/// The files to move, in order. The Raft log is first and the identity last, so that the agent refuses to start after
+/// an interrupted reset.
 const CLUSTER_FILES: [&str; 4] = ["raft", "peers.json", "forming.json", "identity.json"];
-/// An agent that systemd restarts in a loop holds the lock for a moment each time.
+/// How long to wait for the state directory's lock. An agent that systemd restarts in a loop holds it briefly each time.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -82,7 +83,8 @@ fn lock(state_dir: &Path) -> Result<File, ResetError> {
     Ok(file)
 }
 
-/// The agent cannot use its log without these files, so damage to one of them needs a reset too.
+/// Treats a damaged file as missing, so that the reset proceeds. The agent cannot use its log without `identity.json`
+/// and `forming.json`, so damage to either needs a reset too.
 fn unless_damaged<T>(read: Result<Option<T>, FileError>) -> Result<Option<T>, FileError> {
     if matches!(read, Err(FileError::Damaged { .. })) { Ok(None) } else { read }
 }

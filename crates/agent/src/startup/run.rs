@@ -78,7 +78,7 @@ pub(crate) enum Outcome {
     },
 }
 
-/// Runs the agent until `shutdown` completes. Its services keep running (P8).
+/// Runs the agent until `shutdown` completes. Its services keep running (P8 in docs/ARCHITECTURE.md).
 pub(crate) async fn run(
     configuration: Configuration,
     reloads: BoxFuture<'static, ()>,
@@ -112,7 +112,7 @@ pub(super) fn open_store(
 }
 
 pub(super) fn cgroups() -> Result<Delegation, CgroupError> {
-    Delegation::find().and_then(|found| found.enable().map(|()| found))
+    Delegation::find().and_then(|delegation| delegation.enable().map(|()| delegation))
 }
 
 async fn serve(
@@ -123,7 +123,7 @@ async fn serve(
     shutdown: impl Future<Output = ()>,
 ) -> Result<Outcome, RunError> {
     let settings = configuration.settings();
-    // Checked after the state directory is open, so that a refusal still restarts stopped services.
+    // Checked after the state directory is open, so that `run` can still start stopped services if the check fails.
     features::check_settings(&settings)?;
     let listener = grpc::bind(settings.agent.listen)?;
     let socket = state.socket();
@@ -134,7 +134,7 @@ async fn serve(
     let local = local.ok();
     let (failed, mut failure) = watch::channel(None);
     let stop = CancellationToken::new();
-    let (requests, requested) = mpsc::channel(64);
+    let (requests, request_receiver) = mpsc::channel(64);
     let controls = Controls { failed, stop: stop.clone(), requests: requests.clone() };
     let context = context(configuration.clone(), state, open_files, controls).await?;
     context.tasks.spawn("configuration reload", reloads);
@@ -152,7 +152,7 @@ async fn serve(
     };
     let handle = AgentHandle::new(context);
     metrics::start(&handle);
-    let (driver, forming) = Driver::open(handle.clone(), requested)?;
+    let (driver, forming) = Driver::open(handle.clone(), request_receiver)?;
     driver.resume().await?;
     let backend = Backend { handle: handle.clone(), requests, forming, status_cache: StatusCache::default() };
     info!(host = %settings.agent.host, listen = %settings.agent.listen, "agent started");
@@ -214,7 +214,8 @@ async fn context(
     open_files: Option<u64>,
     controls: Controls,
 ) -> Result<Context, RunError> {
-    let (Controls { failed, stop, requests }, settings) = (controls, configuration.settings());
+    let Controls { failed, stop, requests } = controls;
+    let settings = configuration.settings();
     let adapters = Adapters::open(&settings).await?;
     let inventory = adapters.inventory(&configuration);
     let trust = certificates::open(&configuration, &state, adapters.identity(&settings, &inventory))?;
@@ -223,10 +224,10 @@ async fn context(
     let peers = Peers::open(state.peers());
     let credentials = trust.as_ref().map(|trust| trust.credentials.clone());
     let connections =
-        Connections::of(settings.agent.listen.ip(), certificates::connector(credentials, &settings));
+        Connections::new(settings.agent.listen.ip(), certificates::connector(credentials, &settings));
     let cgroups = cgroups();
     match &cgroups {
-        Ok(found) => info!(below = %found.base().display(), "each service runs in its own cgroup"),
+        Ok(delegation) => info!(below = %delegation.base().display(), "each service runs in its own cgroup"),
         Err(error) => info!(%error, "services run without cgroups"),
     }
     Ok(Context {
@@ -253,8 +254,9 @@ async fn context(
         open_files,
         predecessors: record.predecessors,
         on_successor: Arc::new(move |successor| {
-            // Safe to drop when the queue is full: the next refusal or announcement repeats it.
-            let _ = requests.try_send(FormingRequest::Succeeded(successor, None));
+            // The request may be dropped if the queue is full: the next refused call or announcement reports the
+            // successor again.
+            let _ = requests.try_send(FormingRequest::Successor(successor, None));
         }),
         stop,
         failed,

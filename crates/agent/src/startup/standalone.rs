@@ -16,7 +16,7 @@ use crate::{
     state_dir::StateDir,
 };
 
-/// Drains and stops all services. The state directory's lock refuses this while an agent runs.
+/// Drains and stops all services. Fails while an agent runs, because that agent holds the state directory's lock.
 pub(super) async fn shut_down(configuration: &Configuration) -> Result<(), RunError> {
     let settings = configuration.settings();
     let state = StateDir::open(&settings.agent.state_dir, &settings.agent.host)?;

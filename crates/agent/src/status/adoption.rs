@@ -9,12 +9,12 @@ use model::{
     secrets::list,
 };
 
-/// A service is listed until its first rollout.
+/// Tells the operator what was lost with the log. An adopted service is listed until its first rollout.
 pub(super) fn notices(fleet: &Fleet) -> Vec<Notice> {
     let adopted = || fleet.services.iter().filter(|(_, service)| service.adoption.is_some());
     let names: Vec<&ServiceName> = adopted().map(|(name, _)| name).collect();
     let notice = |services: &[&ServiceName], text| {
-        let hosts = services.iter().flat_map(|name| fleet.declaring(name));
+        let hosts = services.iter().flat_map(|name| fleet.hosts_declaring(name));
         let hosts: BTreeSet<String> = hosts.map(|(host, _)| host.to_string()).collect();
         Notice { hosts: hosts.into_iter().collect(), text }
     };

@@ -2,7 +2,7 @@
 
 use model::{
     fleet::{Failure, Fleet, Halt, Outcome, PhaseKind, Rollout, Service, Warning},
-    planner::{Hold, Why},
+    planner::{Hold, HoldReason},
 };
 
 use super::image_advice;
@@ -11,11 +11,16 @@ use super::image_advice;
 const DEADLINE_MARKER: &str = "deadline of ";
 
 /// The suggested next step. `quarantined` is the reason that the release is quarantined, if it is.
-pub(super) fn next(fleet: &Fleet, rollout: &Rollout, outcome: &Outcome, quarantined: Option<&str>) -> String {
+pub(super) fn next_step(
+    fleet: &Fleet,
+    rollout: &Rollout,
+    outcome: &Outcome,
+    quarantined: Option<&str>,
+) -> String {
     let service = &rollout.service;
     match (outcome, quarantined) {
         (Outcome::Failed | Outcome::RolledBack, _)
-            if rollout.goes_back()
+            if rollout.is_rollback()
                 && let Some(bad) = &rollout.before =>
         {
             let (state, option) = if rollout.quarantines.is_some() {
@@ -38,8 +43,9 @@ pub(super) fn next(fleet: &Fleet, rollout: &Rollout, outcome: &Outcome, quaranti
         ),
         (Outcome::Superseded { by }, _) => {
             // A push to another service can supersede a joint push that has not started.
-            let has_it = |name: &&_| fleet.services.get(*name).is_some_and(|it| it.rollouts.contains_key(by));
-            let service = [service].into_iter().chain(&rollout.joint).find(has_it).unwrap_or(service);
+            let has_successor =
+                |name: &&_| fleet.services.get(*name).is_some_and(|it| it.rollouts.contains_key(by));
+            let service = [service].into_iter().chain(&rollout.joint).find(has_successor).unwrap_or(service);
             format!("`deployinator watch {by} --service {service}` follows the rollout that superseded it")
         }
         (Outcome::FailedInMigration | Outcome::Failed | Outcome::RolledBack, Some(why)) => {
@@ -65,15 +71,17 @@ pub(super) fn next(fleet: &Fleet, rollout: &Rollout, outcome: &Outcome, quaranti
 }
 
 /// The suggested next step for a halted rollout.
-pub(super) fn after_halt(fleet: &Fleet, known: &Service, rollout: &Rollout, halt: &Halt) -> String {
+pub(super) fn after_halt(fleet: &Fleet, record: &Service, rollout: &Rollout, halt: &Halt) -> String {
     let service = &rollout.service;
-    let hold = Hold::of_halt(fleet, known, rollout, halt);
-    let ends = api::advised(&hold.ends_when());
+    let hold = Hold::for_halt(fleet, record, rollout, halt);
+    let condition = api::render_advice(&hold.ends_when());
     match halt {
-        // The hold's text is written to follow the word "until".
-        _ if matches!(hold.why, Why::NoWayBack { .. }) => ends.trim_start_matches("you ").to_owned(),
+        // `condition` is worded to follow "until", as in "you push a fix". Without "you", it is an instruction.
+        _ if matches!(hold.why, HoldReason::NoRevertPath { .. }) => {
+            condition.trim_start_matches("you ").to_owned()
+        }
         Halt::BackupFailed { .. } | Halt::WrongSystem { .. } if rollout.is_protected() => {
-            format!("the halt lasts until {ends}")
+            format!("the halt lasts until {condition}")
         }
         Halt::BackupFailed { host, .. } => format!(
             "bin/migrate was not started. Fix the backup on {host}, and retry: `deployinator resume --service {service}`; \
@@ -84,10 +92,10 @@ pub(super) fn after_halt(fleet: &Fleet, known: &Service, rollout: &Rollout, halt
              {host}, fix it, wait 30 s for its next check, and run `deployinator system resume`"
         ),
         Halt::Trial { host, .. } if fleet.present().all(|(present, _)| present != host) => format!(
-            "the system change may have killed {host}: check its console output, if you still can. The halt lasts until {ends}"
+            "the system change may have killed {host}: check its console output, if you still can. The halt lasts until {condition}"
         ),
         Halt::Trial { host, .. } => {
-            format!("read `journalctl -t deployinator-guard` on {host}. The halt lasts until {ends}")
+            format!("read `journalctl -t deployinator-guard` on {host}. The halt lasts until {condition}")
         }
         Halt::Alarm { alarm } => format!(
             "roll back: `deployinator abort --service {service}`; or go on once {alarm} is quiet: \
@@ -95,11 +103,12 @@ pub(super) fn after_halt(fleet: &Fleet, known: &Service, rollout: &Rollout, halt
              `deployinator gate open {alarm} --rollout {} --service {service} --reason WHY`",
             rollout.id
         ),
-        _ => ends,
+        _ => condition,
     }
 }
 
-/// The target of a failed rollback may only lack its old secrets.
+/// Extra advice after a failed rollback if the secrets have changed since its target ran: the target may have failed
+/// only because it needs the old values.
 fn changed_secrets(fleet: &Fleet, rollback: &Rollout) -> Option<String> {
     let target = rollback.target.as_ref()?;
     let service = &rollback.service;
@@ -116,7 +125,8 @@ fn changed_secrets(fleet: &Fleet, rollback: &Rollout) -> Option<String> {
     ))
 }
 
-/// The staged secrets may be the cause, and the next push would apply them again.
+/// Extra advice if the failed rollout applied staged secrets. They may be the cause, and the next push would apply them
+/// again.
 fn staged_secrets(rollout: &Rollout) -> String {
     let is_changed = rollout
         .target
@@ -148,17 +158,18 @@ fn retry_advice(rollout: &Rollout, outcome: &Outcome, why: &str) -> String {
     let release = rollout.target.as_ref().map_or("RELEASE", |target| target.id.as_str());
     let lift =
         format!("`deployinator quarantine release {release} --service {} --reason WHY`", rollout.service);
-    // Only rollouts of fleet level 4 have an intent. One with downtime is rolled back after a failed migration.
+    // `migration retry` needs fleet level 4, and only rollouts from that level on have an `intent`. With downtime, a
+    // failed migration ends in a rollback, so it shows as a rollout that stopped the service but ran no wave.
     let may_retry = rollout.intent.is_some()
         && (*outcome == Outcome::FailedInMigration || (rollout.downtime.stopped && rollout.waves == 0));
     let key = match outcome {
         Outcome::FailedInMigration if why.contains(DEADLINE_MARKER) => "deadlines.migrate",
         _ if !rollout.service.is_system() && rollout.failures.iter().any(timed_out) => "deadlines.healthy",
         _ if may_retry => {
-            let of = &rollout.service;
+            let service = &rollout.service;
             return format!(
-                "{fix}. If the cause was outside the release, such as a database outage: `deployinator migration retry {release} --service {of} --reason WHY`. \
-                 If the database needs no migration, skip it with `deployinator migration resolve {release} succeeded --service {of} --reason WHY`, and push again"
+                "{fix}. If the cause was outside the release, such as a database outage: `deployinator migration retry {release} --service {service} --reason WHY`. \
+                 If the database needs no migration, skip it with `deployinator migration resolve {release} succeeded --service {service} --reason WHY`, and push again"
             );
         }
         Outcome::FailedInMigration => {

@@ -19,9 +19,9 @@ pub(super) fn database(
     let Database { mut partners, floor, contracted, last_backup, history } = service.database.clone();
     partners
         .retain(|name| fleet.services.get(name).is_some_and(|it| !it.is_removed || it.contract.is_some()));
-    let hosts = [name].into_iter().chain(&partners).flat_map(|name| fleet.declaring(name));
+    let hosts = [name].into_iter().chain(&partners).flat_map(|name| fleet.hosts_declaring(name));
     let backup_hosts: BTreeSet<_> =
-        hosts.filter(|(_, here)| here.declaration.backs_up).map(|(host, _)| host).collect();
+        hosts.filter(|(_, host_service)| host_service.declaration.backs_up).map(|(host, _)| host).collect();
     let due = history.unfinished.contracts.iter().filter(|due| floor.generation <= due.generation);
     let contracts = [name].into_iter().chain(&partners).filter_map(|name| contract(context, fleet, name));
     let database = v1::Database {
@@ -69,7 +69,8 @@ fn backup(backup: &Backup) -> v1::DatabaseBackup {
 fn contract(context: &Context, fleet: &Fleet, name: &ServiceName) -> Option<v1::PendingContract> {
     let service = fleet.services.get(name)?;
     let contract = service.contract.as_ref()?;
-    // The committed time lags by up to a minute, which would overstate how long a rollback is possible.
+    // Use the leader's timer. The replicated `contract.waited` lags by up to a minute, which would overstate how long
+    // a rollback is still possible.
     let waited = context.leadership.sightings().map_or(Duration::ZERO, |(sightings, now)| {
         sightings.elapsed(name, contract.rollout, Timer::Contract, now)
     });

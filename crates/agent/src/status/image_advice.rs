@@ -1,4 +1,4 @@
-//! Recognises the failures of an image that would have run under Docker.
+//! Suggests fixes for a container image that failed here for a reason that would not apply under Docker.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +20,8 @@ pub(super) fn remedy(rollout: &Rollout) -> Option<String> {
     })
 }
 
-/// The output does not tell data from a cache, so this never suggests `writable`.
+/// Advice for a "read-only file system" error. It suggests `persistent`, never `writable`, because the output does not
+/// show whether the program was writing data that must be kept or only a cache.
 fn files_remedy(service: &str, is_container: bool) -> String {
     if is_container {
         return "the host's files are read-only in an image, except for mounts with :rw: write to another folder, \
@@ -61,7 +62,7 @@ fn is_bind_denied(output: &str) -> bool {
         // Python prints the call above the error, and may underline it.
         let follows_bind = lines[index.saturating_sub(2)..index].iter().any(|it| it.contains(".bind("));
         let is_bind = follows_bind || has_word(line, &["bind", "bindexception", "listen"]);
-        // Gunicorn and Django have their own words for it.
+        // The last two patterns match the messages of Gunicorn and Django.
         (is_bind && line.contains("permission denied") && !names_unix_socket(line))
             || (line.contains("can't connect to (") && line.contains(", 80)"))
             || line.contains("permission to access that port")

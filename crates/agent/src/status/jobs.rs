@@ -8,11 +8,11 @@ use model::{
     JobName, Release, ServiceName,
     definition::JobDefinition,
     fleet::{Fleet, JobRun, JobWait, Service},
-    planner::jobs::JobOutlook,
+    planner::jobs::JobForecast,
     time::WallTime,
 };
 
-use crate::cluster::leadership::View;
+use crate::cluster::leadership::LeaderView;
 
 const PREVIEWED_TIMES: usize = 3;
 const REPORT_MARGIN: Duration = Duration::from_secs(600);
@@ -21,13 +21,13 @@ pub(super) fn list(
     fleet: &Fleet,
     name: &ServiceName,
     service: &Service,
-    view: Option<&View>,
+    view: Option<&LeaderView>,
 ) -> Vec<v1::JobStatus> {
     let describe = |job: &JobName| {
         let defined = fleet.defined_jobs(name).find(|it| it.name == *job);
         let record = service.jobs.get(job).cloned().unwrap_or_default();
-        let outlook = view.and_then(|view| view.jobs.get(&(name.clone(), job.clone())));
-        let wait = outlook.and_then(|it| it.wait.as_ref()).filter(|_| record.lock.is_none());
+        let forecast = view.and_then(|view| view.jobs.get(&(name.clone(), job.clone())));
+        let wait = forecast.and_then(|it| it.wait.as_ref()).filter(|_| record.lock.is_none());
         let overdue = record.lock.as_ref().and_then(|run| overdue_lock(run, name, clock::wall()));
         let lock = record.lock.as_ref().map(v1::JobLock::from);
         v1::JobStatus {
@@ -38,9 +38,9 @@ pub(super) fn list(
             lock,
             last_success_ms: record.last_success.map(|at| at.0),
             last_skipped_ms: record.last_skipped.map(|at| at.0),
-            next_ms: outlook.and_then(|it| it.next).map(|at| at.0),
+            next_ms: forecast.and_then(|it| it.next).map(|at| at.0),
             stalled: overdue.is_some()
-                || outlook.is_some_and(|it| is_stalled(it, service.active.is_some(), clock::wall())),
+                || forecast.is_some_and(|it| is_stalled(it, service.active.is_some(), clock::wall())),
             blocked_by: overdue.or_else(|| wait.map(ToString::to_string)),
         }
     };
@@ -49,7 +49,8 @@ pub(super) fn list(
     jobs.into_iter().map(describe).collect()
 }
 
-/// A recovery records a run's result as unknown, but its host may then restore the lock.
+/// Whether the run in `last` has really ended. A cluster recovery records a running job's result as unknown, but its
+/// host may then report that it still runs, which restores the lock.
 fn has_ended(last: &v1::JobResult, lock: Option<&v1::JobLock>) -> bool {
     lock.is_none_or(|lock| lock.run != last.run)
 }
@@ -57,16 +58,17 @@ fn has_ended(last: &v1::JobResult, lock: Option<&v1::JobLock>) -> bool {
 /// Describes a lock that has outlasted the job's timeout, for example because its host cannot read the run's record.
 fn overdue_lock(run: &JobRun, service: &ServiceName, now: WallTime) -> Option<String> {
     let timeout = run.release.jobs(service).find(|job| job.name == run.job)?.timeout;
-    let held = Duration::from_millis(now.0.saturating_sub(run.granted_at.0));
-    (held > timeout.saturating_add(REPORT_MARGIN)).then(|| {
+    let held_for = Duration::from_millis(now.0.saturating_sub(run.granted_at.0));
+    (held_for > timeout.saturating_add(REPORT_MARGIN)).then(|| {
         format!("{} has reported no result, although the timeout has passed; see its agent's log", run.host)
     })
 }
 
-/// The other waits are intended, end by themselves, or have a hold.
-fn is_stalled(outlook: &JobOutlook, has_rollout: bool, now: WallTime) -> bool {
-    let is_due = outlook.next.is_some_and(|next| next <= now);
-    match outlook.wait {
+/// Whether the job is waiting for something that needs an operator. False if the wait is intended, will end by itself,
+/// or is already reported as a hold.
+fn is_stalled(forecast: &JobForecast, has_rollout: bool, now: WallTime) -> bool {
+    let is_due = forecast.next.is_some_and(|next| next <= now);
+    match forecast.wait {
         // In these cases, the leader cannot tell whether the job is due.
         Some(JobWait::Clock | JobWait::ClockWasAhead | JobWait::Unreadable(_)) => true,
         Some(JobWait::NoHost) => is_due,
@@ -76,7 +78,8 @@ fn is_stalled(outlook: &JobOutlook, has_rollout: bool, now: WallTime) -> bool {
 }
 
 pub(crate) fn preview(fleet: &Fleet, name: &ServiceName, release: &Release) -> Vec<v1::JobAhead> {
-    let is_allowed = fleet.declaring(name).any(|(_, on_host)| !on_host.declaration.declines_jobs);
+    let is_allowed =
+        fleet.hosts_declaring(name).any(|(_, host_service)| !host_service.declaration.declines_jobs);
     let describe = |job: &JobDefinition| {
         let next = |after: &WallTime| schedule::due_times(&job.schedule, *after).ok()?.next;
         let times = std::iter::successors(next(&clock::wall()).filter(|_| is_allowed), next);
@@ -113,8 +116,8 @@ mod tests {
             (JobWait::RolledBack, 1, true, false),
             (JobWait::RolledBack, 1, false, true),
         ] {
-            let outlook = JobOutlook { next: Some(WallTime(next)), wait: Some(wait) };
-            assert_eq!(is_stalled(&outlook, has_rollout, WallTime(5)), expected, "{outlook:?}");
+            let forecast = JobForecast { next: Some(WallTime(next)), wait: Some(wait) };
+            assert_eq!(is_stalled(&forecast, has_rollout, WallTime(5)), expected, "{forecast:?}");
         }
     }
 }

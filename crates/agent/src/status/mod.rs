@@ -23,7 +23,7 @@ use tonic::Status;
 
 use self::response::status;
 use crate::{
-    cluster::{leadership::View, link::Link},
+    cluster::{leadership::LeaderView, link::Link},
     context::Context,
 };
 
@@ -33,20 +33,20 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 /// The data that a local response is built from.
 pub(crate) enum Source {
     /// This agent is the leader, confirmed by a majority.
-    Leader(View),
+    Leader(LeaderView),
     /// A replica that may be stale, because no leader responds.
     Stale(Stale),
     /// This agent's own state, which is sufficient for this call.
-    Own,
+    Local,
 }
 
 impl Source {
     /// The leader's view, and the reason that the response may be stale.
-    pub(crate) fn into_parts(self) -> (Option<View>, Option<Stale>) {
+    pub(crate) fn into_parts(self) -> (Option<LeaderView>, Option<Stale>) {
         match self {
             Self::Leader(view) => (Some(view), None),
             Self::Stale(stale) => (None, Some(stale)),
-            Self::Own => (None, None),
+            Self::Local => (None, None),
         }
     }
 }

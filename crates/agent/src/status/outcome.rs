@@ -1,16 +1,16 @@
-//! The result that ends a watch (P12).
+//! Computes the final result of a rollout, which ends a `watch` stream (P12 in docs/ARCHITECTURE.md).
 
 use std::{collections::BTreeSet, sync::Arc};
 
 use api::{
-    Exit, failed, outcome_to_wire,
+    Exit, failure_to_wire, outcome_to_wire,
     v1::{self, Ended},
 };
 use model::{
     HostId, RolloutId, ServiceName,
     fleet::{
-        Availability, EXIT_HALTED, EventKind, Fleet, Halt, HostService, MigrationState, Outcome, PhaseKind,
-        Rollout, RolloutKind, RolloutPhase, Settled, Task,
+        Availability, ChangeOutcome, EXIT_HALTED, EventKind, Fleet, Halt, HostService, MigrationState,
+        Outcome, PhaseKind, Rollout, RolloutKind, RolloutPhase, Task,
     },
     system::Reboot,
 };
@@ -28,7 +28,7 @@ pub(crate) fn services(fleet: &Fleet, service: &ServiceName, id: RolloutId) -> V
         RolloutKind::RollbackOf { rollout, .. } => rollout,
         _ => rollout.id,
     };
-    let all = || fleet.services.values().filter_map(|known| known.rollouts.get(&id));
+    let all = || fleet.services.values().filter_map(|record| record.rollouts.get(&id));
     let Some(own) = all().find(|rollout| rollout.service == *service) else { return vec![service.clone()] };
     let mut names: Vec<_> = all().filter(|it| cause(it) == cause(own)).map(|it| it.service.clone()).collect();
     names.sort_by_key(|name| all().find_map(|it| it.joint.iter().position(|other| other == name)));
@@ -36,15 +36,16 @@ pub(crate) fn services(fleet: &Fleet, service: &ServiceName, id: RolloutId) -> V
 }
 
 /// Returns a halt as soon as any service is halted, or else the worst result once all services have one.
-pub(crate) fn of_all(fleet: &Fleet, services: &[ServiceName], id: RolloutId) -> Option<Ended> {
+pub(crate) fn combined(fleet: &Fleet, services: &[ServiceName], id: RolloutId) -> Option<Ended> {
     if let [only] = services {
-        return of_one(fleet, only, id);
+        return for_service(fleet, only, id);
     }
     // A busy service may have dropped its finished rollout from the history.
     let is_kept =
         |name: &&ServiceName| fleet.services.get(*name).is_some_and(|it| it.rollouts.contains_key(&id));
-    let each: Vec<_> = services.iter().filter(is_kept).map(|name| (name, of_one(fleet, name, id))).collect();
-    let results = || each.iter().filter_map(|(name, ended)| Some((name, ended.as_ref()?)));
+    let per_service: Vec<_> =
+        services.iter().filter(is_kept).map(|name| (name, for_service(fleet, name, id))).collect();
+    let results = || per_service.iter().filter_map(|(name, ended)| Some((name, ended.as_ref()?)));
     // On a tie, prefer the service that failed over those that were rolled back with it.
     let (name, worst) = results().min_by_key(|(_, it)| {
         (
@@ -53,10 +54,10 @@ pub(crate) fn of_all(fleet: &Fleet, services: &[ServiceName], id: RolloutId) -> 
             it.reason.is_empty(),
         )
     })?;
-    if worst.exit() != EXIT_HALTED && results().count() < each.len() {
+    if worst.exit() != EXIT_HALTED && results().count() < per_service.len() {
         return None;
     }
-    let outcomes = each.iter().map(|(name, ended)| v1::ServiceOutcome {
+    let outcomes = per_service.iter().map(|(name, ended)| v1::ServiceOutcome {
         service: name.to_string(),
         outcome: ended.as_ref().map(|ended| ended.outcome),
     });
@@ -68,27 +69,31 @@ pub(crate) fn of_all(fleet: &Fleet, services: &[ServiceName], id: RolloutId) -> 
     })
 }
 
-/// The outcome of the rollout and of any rollback that it caused, or that it is halted until an operator decides.
-fn of_one(fleet: &Fleet, service: &ServiceName, id: RolloutId) -> Option<Ended> {
+/// One service's result: the outcome of the rollout and of any rollback that it caused, or a halt that awaits an
+/// operator. `None` while there is no result yet.
+fn for_service(fleet: &Fleet, service: &ServiceName, id: RolloutId) -> Option<Ended> {
     let rollouts = &fleet.services.get(service)?.rollouts;
     let rollout = rollouts.get(&id)?;
     let caused = |other: &&Arc<Rollout>| matches!(other.kind, RolloutKind::RollbackOf { rollout, .. } if rollout == id);
     let rollback = rollouts.values().find(caused);
     // A rollout that fails without a rollback, such as a restart, ends before its hosts have recovered.
     let changes = fleet
-        .declaring(service)
-        .filter_map(|(host, on_host)| Some((host, on_host, on_host.change.as_ref()?)));
+        .hosts_declaring(service)
+        .filter_map(|(host, host_service)| Some((host, host_service, host_service.change.as_ref()?)));
     let is_failed = rollout.outcome() == Some(&Outcome::Failed) && rollback.is_none();
-    let (stuck, returning): (Vec<_>, Vec<_>) = changes
+    let (stuck, reverting): (Vec<_>, Vec<_>) = changes
         .filter(|(_, _, change)| is_failed && change.purpose.rollout() == Some(id))
-        .partition(|(_, on_host, change)| {
-            change.phase == PhaseKind::Stuck || on_host.availability == Availability::Unknown
+        .partition(|(_, host_service, change)| {
+            change.phase == PhaseKind::Stuck || host_service.availability == Availability::Unknown
         });
     let (outcome, exit_code, reason, next) = match &rollout.phase {
-        _ if !returning.is_empty() => return None,
+        _ if !reverting.is_empty() => return None,
         _ if !stuck.is_empty() => {
-            let why = |(host, on_host, _): &(&HostId, &HostService, _)| {
-                format!("{host} is out of service: {}", on_host.out_reason.as_deref().unwrap_or_default())
+            let why = |(host, host_service, _): &(&HostId, &HostService, _)| {
+                format!(
+                    "{host} is out of service: {}",
+                    host_service.out_reason.as_deref().unwrap_or_default()
+                )
             };
             let reason = stuck.iter().map(why).collect::<Vec<_>>().join("; ");
             let next = format!("`deployinator status {service}` shows how to restore it");
@@ -99,7 +104,7 @@ fn of_one(fleet: &Fleet, service: &ServiceName, id: RolloutId) -> Option<Ended> 
                 rollout.failures.first().map(|(host, failure)| format!("{host}: {}", failure.reason));
             let why = rollout.gating.fired.as_ref().map(|alarm| format!("alarm {alarm} fired")).or(failure);
             let quarantined = quarantined(fleet, rollout);
-            let next = advice::next(fleet, rollout, outcome, quarantined.as_deref());
+            let next = advice::next_step(fleet, rollout, outcome, quarantined.as_deref());
             let reason = why.or(quarantined).or_else(|| skipped_reboots(fleet, rollout)).unwrap_or_default();
             (outcome_to_wire(outcome), outcome.exit_code(), reason, next)
         }
@@ -110,7 +115,7 @@ fn of_one(fleet: &Fleet, service: &ServiceName, id: RolloutId) -> Option<Ended> 
         _ => return None,
     };
     let release = rollout.target.as_ref().map(|target| &target.id);
-    let failures = rollout.failures.iter().map(|(host, failure)| failed(host, release, failure));
+    let failures = rollout.failures.iter().map(|(host, failure)| failure_to_wire(host, release, failure));
     Some(Ended {
         rollout: rollout.id.0,
         outcome: outcome.0,
@@ -135,18 +140,21 @@ fn skipped_reboots(fleet: &Fleet, rollout: &Rollout) -> Option<String> {
     }
     let events = fleet.events.iter().filter(|event| event.rollout == Some(rollout.id));
     let hosts = untouched(events.filter_map(|event| Some((event.host.as_ref()?.as_str(), &event.kind))));
-    let more = if rollout.id.0 < fleet.forgotten.0 { " (earlier hosts are no longer on record)" } else { "" };
+    let more =
+        if rollout.id.0 < fleet.last_evicted.0 { " (earlier hosts are no longer on record)" } else { "" };
     (!hosts.is_empty()).then(|| format!("skipped {}, which needed no reboot{more}", hosts.join(", ")))
 }
 
-/// The hosts whose change succeeded without any step after its grant.
+/// The hosts whose change was granted and then succeeded without passing through any phase, so they did not reboot.
 fn untouched<'a>(events: impl Iterator<Item = (&'a str, &'a EventKind)>) -> Vec<&'a str> {
-    let (mut granted, mut moved, mut done) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    let mut granted = BTreeSet::new();
+    let mut moved = BTreeSet::new();
+    let mut done = BTreeSet::new();
     for (host, kind) in events {
         match kind {
             EventKind::Granted { .. } => granted.insert(host),
-            EventKind::HostMoved { .. } => moved.insert(host),
-            EventKind::HostSettled { end: Settled::Changed, .. } => done.insert(host),
+            EventKind::HostPhaseChanged { .. } => moved.insert(host),
+            EventKind::HostSettled { end: ChangeOutcome::Changed, .. } => done.insert(host),
             _ => continue,
         };
     }
@@ -160,12 +168,14 @@ fn quarantined(fleet: &Fleet, rollout: &Rollout) -> Option<String> {
 
 /// The last output of the backup or migration that halted the rollout.
 fn halting_output(fleet: &Fleet, rollout: &Rollout) -> Option<String> {
-    let (known, target) = (fleet.services.get(&rollout.service)?, &rollout.target.as_ref()?.id);
+    let record = fleet.services.get(&rollout.service)?;
+    let target = &rollout.target.as_ref()?.id;
     let state = match &rollout.phase {
         RolloutPhase::Halted { why: Halt::BackupFailed { .. }, .. } => {
-            let shares =
-                |name: &ServiceName| *name == rollout.service || known.database.partners.contains(name);
-            let mut events = fleet.events.iter().rev().filter(|it| it.service.as_ref().is_some_and(shares));
+            let shares_database =
+                |name: &ServiceName| *name == rollout.service || record.database.partners.contains(name);
+            let mut events =
+                fleet.events.iter().rev().filter(|it| it.service.as_ref().is_some_and(shares_database));
             events.find_map(|event| match &event.kind {
                 EventKind::Task { task: Task::BackupForMigrate, release, state } if release == target => {
                     Some(state)
@@ -173,7 +183,7 @@ fn halting_output(fleet: &Fleet, rollout: &Rollout) -> Option<String> {
                 _ => None,
             })?
         }
-        RolloutPhase::Halted { .. } => &known.migrations.get(target)?.fleet,
+        RolloutPhase::Halted { .. } => &record.migrations.get(target)?.fleet,
         _ => return None,
     };
     match state {
@@ -192,8 +202,9 @@ mod tests {
     fn host_counts_as_skipped_only_with_full_record() {
         let fence = Fence { incarnation: Incarnation(0), revision: Revision(1) };
         let granted = &EventKind::Granted { fence, to: None };
-        let moved = &EventKind::HostMoved { from: PhaseKind::Granted, to: PhaseKind::Draining, reason: None };
-        let done = &EventKind::HostSettled { release: None, end: Settled::Changed };
+        let moved =
+            &EventKind::HostPhaseChanged { from: PhaseKind::Granted, to: PhaseKind::Draining, reason: None };
+        let done = &EventKind::HostSettled { release: None, end: ChangeOutcome::Changed };
         let hosts = ["h1", "h2", "h2", "h2", "h3", "h3", "h4"];
         let kinds = [done, granted, moved, done, granted, done, granted];
         assert_eq!(untouched(hosts.into_iter().zip(kinds)), ["h3"]);

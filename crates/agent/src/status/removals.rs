@@ -3,9 +3,9 @@
 use api::v1;
 use model::fleet::{Fleet, RemovalState};
 
-use crate::cluster::leadership::View;
+use crate::cluster::leadership::LeaderView;
 
-pub(super) fn list(fleet: &Fleet, view: Option<&View>) -> Vec<v1::Removal> {
+pub(super) fn list(fleet: &Fleet, view: Option<&LeaderView>) -> Vec<v1::Removal> {
     let mut all = Vec::new();
     for (name, service) in &fleet.services {
         for (host, removal) in &service.removals {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use api::{Stale, failed, millis, v1};
+use api::{Stale, failure_to_wire, millis, v1};
 use model::{
     Fence, HostId, ServiceName,
     fleet::{Availability, Change, Fleet, HostService, MigrationState, PhaseKind, Purpose, Rollout, Service},
@@ -11,9 +11,9 @@ use model::{
 };
 use tonic::Status;
 
-use super::{Source, channels::followed, database::database, find_service};
+use super::{Source, channels::followed_channel, database::database, find_service};
 use crate::{
-    cluster::{leadership::View, link::Link},
+    cluster::{leadership::LeaderView, link::Link},
     context::Context,
     host_of,
 };
@@ -64,7 +64,7 @@ pub(crate) fn status_of(
         system: system.pop(),
         cursor: Some(v1::Cursor::end_of(fleet.revision)),
         plaintext: profiles.plaintext(),
-        other_roles: profiles.other_roles(link.host()),
+        other_roles: profiles.role_mismatches(link.host()),
         wrong_clocks: profiles.wrong_clocks(),
         notices: view
             .iter()
@@ -87,17 +87,17 @@ fn service_status(
     fleet: &Fleet,
     name: &ServiceName,
     service: &Service,
-    view: Option<&View>,
+    view: Option<&LeaderView>,
 ) -> v1::ServiceStatus {
     let holds = view.iter().flat_map(|view| &view.holds).filter(|timed| timed.hold.service == *name);
-    let holders = fleet.declaring(name).filter(|(_, on_host)| on_host.change.is_some());
+    let holders = fleet.hosts_declaring(name).filter(|(_, host_service)| host_service.change.is_some());
     let quarantine = service.quarantine.iter().map(|(release, why)| v1::Quarantine {
         release: release.to_string(),
         reason: why.reason.clone(),
         rollout: why.rollout.map(|rollout| rollout.0),
     });
     let with_gates = |rollout: &Rollout| {
-        // Only the leader has readings, and copying them is not free in a large fleet.
+        // Only the leader has readings of windows and alarms. Copy them only if needed: it is costly in a large fleet.
         let has_gates = view.is_some() && (service.policy.is_gated() || fleet.freeze.is_some());
         let readings = has_gates.then(|| context.leadership.sightings()).flatten();
         let gates =
@@ -114,8 +114,8 @@ fn service_status(
         migrations: migrations(service),
         holds: holds.map(|timed| hold(timed, service, view)).collect(),
         hosts: fleet
-            .declaring(name)
-            .map(|(host, on_host)| host_status(fleet, (name, service), (host, on_host), view))
+            .hosts_declaring(name)
+            .map(|(host, host_service)| host_status(fleet, (name, service), (host, host_service), view))
             .collect(),
         slots: Some(v1::Slots {
             limit: fleet.max_unavailable(name),
@@ -131,7 +131,7 @@ fn service_status(
         mixed: service.mixed,
         rollback_target: service
             .rollback_target()
-            .filter(|_| model::fleet::LEVEL_4 <= fleet.level)
+            .filter(|_| fleet.level >= model::fleet::LEVEL_4)
             .cloned()
             .map(Into::into),
         rolled_back: rolled_back(service),
@@ -158,24 +158,31 @@ fn rolled_back(service: &Service) -> Vec<String> {
     retreats.into_iter().map(|(release, _)| release.to_string()).collect()
 }
 
-fn hold(timed: &TimedHold, service: &Service, view: Option<&View>) -> v1::Hold {
+fn hold(timed: &TimedHold, service: &Service, view: Option<&LeaderView>) -> v1::Hold {
     let hold = &timed.hold;
-    let seen = hold.why.host().and_then(|host| view?.hosts.get(host)?.1.get(&hold.service));
-    let is_stalled = seen.is_some_and(|seen| hold.is_stalled(&service.policy, seen.phase, seen.since));
+    let sighting = hold.why.host().and_then(|host| view?.hosts.get(host)?.1.get(&hold.service));
+    let is_stalled =
+        sighting.is_some_and(|sighting| hold.is_stalled(&service.policy, sighting.phase, sighting.since));
     v1::Hold { needs_person: Some(hold.needs_person || is_stalled), ..timed.into() }
 }
 
 /// The followed release channel: its replicated state, and the leader's current error for it.
-fn channel(fleet: &Fleet, name: &ServiceName, service: &Service, view: Option<&View>) -> Option<v1::Channel> {
-    let url = followed(fleet, name)?;
+fn channel(
+    fleet: &Fleet,
+    name: &ServiceName,
+    service: &Service,
+    view: Option<&LeaderView>,
+) -> Option<v1::Channel> {
+    let url = followed_channel(fleet, name)?;
     let state = service.channels.get(&url);
     let content = view.and_then(|view| view.channel_contents.get(name));
-    let content = content.filter(|content| state.is_some_and(|state| state.mark == content.mark));
+    let content =
+        content.filter(|content| state.is_some_and(|state| state.fingerprint == content.fingerprint));
     let pointer = content.and_then(|content| content.pointer.as_ref());
     let recorded_reason = state.and_then(|state| state.refused.clone());
     let channel = v1::Channel {
         release: state.and_then(|state| state.release.clone()).map(Into::into),
-        refused: recorded_reason.map(|first| content.and_then(|it| it.unfit.clone()).unwrap_or(first)),
+        refused: recorded_reason.map(|first| content.and_then(|it| it.lookup_error.clone()).unwrap_or(first)),
         trouble: view.and_then(|view| view.channel_errors.get(name)).cloned(),
         revision: state.map(|state| state.at.0),
         delayed: None,
@@ -183,9 +190,10 @@ fn channel(fleet: &Fleet, name: &ServiceName, service: &Service, view: Option<&V
         git_rev: pointer.map(|pointer| pointer.provenance.git_rev.clone()).filter(|rev| !rev.is_empty()),
         url,
     };
-    // A release that was found is about to be pushed, or is retried until its conflict, such as a rollback, has ended.
-    let is_found = channel.release.is_some() || content.is_some_and(|content| content.unfit.is_none());
-    let will_be_pushed = is_found && state.is_some_and(|state| state.open);
+    // A release that resolved and is still `retryable` will be pushed: at once, or when a conflicting operation such
+    // as a rollback has ended.
+    let is_found = channel.release.is_some() || content.is_some_and(|content| content.lookup_error.is_none());
+    let will_be_pushed = is_found && state.is_some_and(|state| state.retryable);
     Some(v1::Channel { delayed: Some(will_be_pushed || channel.is_delayed()), ..channel })
 }
 
@@ -216,59 +224,66 @@ fn migrations(service: &Service) -> Vec<v1::Migration> {
 fn host_status(
     fleet: &Fleet,
     (name, service): (&ServiceName, &Service),
-    (host, on_host): (&HostId, &HostService),
-    view: Option<&View>,
+    (host, host_service): (&HostId, &HostService),
+    view: Option<&LeaderView>,
 ) -> v1::HostStatus {
     let record = fleet.hosts.get(host);
     let last_report = view.and_then(|view| view.hosts.get(host));
-    let seen = last_report.and_then(|(_, seen)| seen.get(name)).map(|seen| &**seen);
-    let quiet = last_report.map_or(Duration::ZERO, |(quiet, _)| *quiet);
-    // The host's status report applies only while it refers to the same phase.
-    let phase = on_host.change.as_ref().map_or(PhaseKind::Steady, |change| change.phase);
-    let same_phase = seen.filter(|seen| seen.phase == phase);
-    let reported_trouble = same_phase.and_then(|seen| seen.trouble.clone());
-    // To be safe, the fleet counts a host with overlapping instances as out of service. Only the host knows whether it
-    // is.
-    let overlaps = on_host.change.as_ref().is_some_and(|change| !change.order.replaces());
+    let sighting = last_report.and_then(|(_, sighting)| sighting.get(name)).map(|sighting| &**sighting);
+    let report_age = last_report.map_or(Duration::ZERO, |(report_age, _)| *report_age);
+    // Use the host's status report only if its phase matches the replicated one.
+    let phase = host_service.change.as_ref().map_or(PhaseKind::Steady, |change| change.phase);
+    let same_phase = sighting.filter(|sighting| sighting.phase == phase);
+    let reported_problem = same_phase.and_then(|sighting| sighting.problem.clone());
+    // During a blue-green update, the fleet state conservatively counts the host as out of service. Only the host knows
+    // its real availability, so prefer its report.
+    let overlaps = host_service.change.as_ref().is_some_and(|change| !change.order.replaces());
     let overlap_report =
-        seen.filter(|_| overlaps && view.is_some_and(|view| !view.silent.contains_key(host)));
-    // Just after a reboot the fleet state is out of date, and a host that cannot write never updates it.
-    let is_down = same_phase.is_some_and(|seen| {
-        seen.availability == Availability::Out || (seen.health.up() == 0 && !seen.health.instances.is_empty())
+        sighting.filter(|_| overlaps && view.is_some_and(|view| !view.silent.contains_key(host)));
+    // Trust a report that the service is down, even if the fleet state disagrees. That state is out of date just after
+    // a reboot, and stays so if the host cannot write to its disk.
+    let is_down = same_phase.is_some_and(|sighting| {
+        sighting.availability == Availability::Out
+            || (sighting.health.up() == 0 && !sighting.health.instances.is_empty())
     });
     let availability = match overlap_report {
-        Some(seen) => seen.availability,
-        None if on_host.availability == Availability::In && is_down => Availability::Out,
-        None => on_host.availability,
+        Some(sighting) => sighting.availability,
+        None if host_service.availability == Availability::In && is_down => Availability::Out,
+        None => host_service.availability,
     };
     let active = service.active();
     let target = active.and_then(|active| active.target.as_ref());
-    let last_failure = on_host.failed.as_ref();
+    let last_failure = host_service.failed.as_ref();
     v1::HostStatus {
         host: host.to_string(),
         address: record.map(|record| record.address.to_string()).unwrap_or_default(),
         zone: record.and_then(|record| record.zone.clone()),
-        current: on_host.current.clone().map(Into::into),
-        change: on_host.change.as_ref().map(|change| change_status(fleet, change, same_phase, quiet)),
+        current: host_service.current.clone().map(Into::into),
+        change: host_service
+            .change
+            .as_ref()
+            .map(|change| change_status(fleet, change, same_phase, report_age)),
         availability: v1::Availability::from(availability).into(),
-        counted: on_host.counted,
-        excluded: on_host.excluded.clone().map(Into::into),
-        parked: on_host.parked.clone().map(Into::into),
-        staged: on_host.staged.iter().map(ToString::to_string).collect(),
-        stage_trouble: target.and_then(|target| on_host.stage_trouble.get(&target.id)).cloned(),
+        counted: host_service.counted,
+        excluded: host_service.excluded.clone().map(Into::into),
+        parked: host_service.parked.clone().map(Into::into),
+        staged: host_service.staged.iter().map(ToString::to_string).collect(),
+        stage_trouble: target.and_then(|target| host_service.staging_errors.get(&target.id)).cloned(),
         silent_ms: view.and_then(|view| view.silent.get(host)).copied().map(millis),
-        pid: seen.and_then(|seen| seen.pid),
-        restarts: seen.map(|seen| seen.restarts),
-        trouble: reported_trouble
-            .or_else(|| on_host.out_reason.clone().filter(|_| on_host.change.is_none()))
+        pid: sighting.and_then(|sighting| sighting.pid),
+        restarts: sighting.map(|sighting| sighting.restarts),
+        trouble: reported_problem
+            .or_else(|| host_service.out_reason.clone().filter(|_| host_service.change.is_none()))
             .unwrap_or_default(),
-        waits_for: same_phase.and_then(|seen| seen.waits_for.clone()).unwrap_or_default(),
-        health: seen.filter(|_| !name.is_system()).map(|seen| health(&seen.health, quiet).into()),
-        staging: seen.and_then(staging),
+        waits_for: same_phase.and_then(|sighting| sighting.waits_for.clone()).unwrap_or_default(),
+        health: sighting
+            .filter(|_| !name.is_system())
+            .map(|sighting| health(&sighting.health, report_age).into()),
+        staging: sighting.and_then(staging),
         system: name
             .is_system()
-            .then(|| super::system::of_host(on_host, target.or(service.last_completed()))),
-        last_failure: last_failure.map(|(release, failure)| failed(host, Some(release), failure)),
+            .then(|| super::system::of_host(host_service, target.or(service.last_completed()))),
+        last_failure: last_failure.map(|(release, failure)| failure_to_wire(host, Some(release), failure)),
         part: active
             .and_then(|active| active.parts.get(host))
             .map_or(v1::PartState::Unspecified, |part| part.state.into())
@@ -280,7 +295,7 @@ fn change_status(
     fleet: &Fleet,
     change: &Change,
     same_phase: Option<&Sighting>,
-    quiet: Duration,
+    report_age: Duration,
 ) -> v1::Change {
     v1::Change {
         fence: Some(change.fence.into()),
@@ -288,7 +303,7 @@ fn change_status(
         from: change.from.clone().map(Into::into),
         phase: v1::HostPhase::from(change.phase).into(),
         // The host measured up to its last status report; add the time since then.
-        since_ms: same_phase.map_or(0, |seen| millis(seen.since + quiet)),
+        since_ms: same_phase.map_or(0, |sighting| millis(sighting.since + report_age)),
         revert: change.revert,
         rollout: change.purpose.rollout().map(|rollout| rollout.0),
         beside: !change.order.replaces(),
@@ -298,8 +313,9 @@ fn change_status(
     }
 }
 
-fn staging(seen: &Sighting) -> Option<v1::Staging> {
-    let (release, progress) = (seen.staging.as_ref()?, seen.staging_progress?);
+fn staging(sighting: &Sighting) -> Option<v1::Staging> {
+    let release = sighting.staging.as_ref()?;
+    let progress = sighting.staging_progress?;
     Some(v1::Staging {
         release: release.to_string(),
         paths_done: progress.paths_done,
@@ -310,7 +326,7 @@ fn staging(seen: &Sighting) -> Option<v1::Staging> {
 }
 
 /// Adds the time since the host's last status report to the age of the probe.
-fn health(seen: &Health, quiet: Duration) -> Health {
-    let probe = seen.probe.clone().map(|probe| Probe { ago: probe.ago + quiet, ..probe });
-    Health { probe, ..seen.clone() }
+fn health(reported: &Health, report_age: Duration) -> Health {
+    let probe = reported.probe.clone().map(|probe| Probe { ago: probe.ago + report_age, ..probe });
+    Health { probe, ..reported.clone() }
 }

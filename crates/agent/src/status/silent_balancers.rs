@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::{format::some_of, v1};
+use api::{format::join_truncated, v1};
 use model::{HostId, ServiceName, fleet::Fleet};
 
-use crate::cluster::leadership::View;
+use crate::cluster::leadership::LeaderView;
 
 const MAX_NAMES: usize = 3;
 
@@ -19,23 +19,24 @@ pub(crate) struct Outage {
 }
 
 enum Balancer {
+    /// A host on which `setup` runs Caddy in front of the services.
     Front(HostId),
     UnreachableFront(HostId),
-    /// A front host that has left the fleet, but is still in the hosts' files.
+    /// A front host that has left the fleet, but is still named in the other hosts' configuration.
     RemovedFront,
     /// A balancer that `setup` does not manage.
-    Own,
+    Unmanaged,
 }
 
-pub(crate) fn outages(fleet: &Fleet, view: &View) -> Vec<Outage> {
+pub(crate) fn outages(fleet: &Fleet, view: &LeaderView) -> Vec<Outage> {
     let mut outages = BTreeMap::new();
     // The last report of an unreachable host may be out of date.
     for (host, record) in fleet.present().filter(|(host, _)| !view.silent.contains_key(*host)) {
         for silent in view.profiles.0.get(host).into_iter().flat_map(|it| &it.silent_balancers) {
             let Ok(service) = silent.service.parse::<ServiceName>() else { continue };
-            let Some(here) = record.services.get(&service) else { continue };
-            // Operators may delete such a host from their own balancer.
-            if !silent.is_site && (here.parked.is_some() || here.excluded.is_some()) {
+            let Some(host_service) = record.services.get(&service) else { continue };
+            // Missing checks are expected here: operators may remove a drained or excluded host from their own balancer.
+            if !silent.is_site && (host_service.parked.is_some() || host_service.excluded.is_some()) {
                 continue;
             }
             let outage = outages.entry((&silent.source, silent.is_site)).or_insert_with(|| Outage {
@@ -51,9 +52,9 @@ pub(crate) fn outages(fleet: &Fleet, view: &View) -> Vec<Outage> {
     outages.into_values().collect()
 }
 
-fn identify(fleet: &Fleet, view: &View, silent: &v1::SilentBalancer) -> Balancer {
+fn identify(fleet: &Fleet, view: &LeaderView, silent: &v1::SilentBalancer) -> Balancer {
     let Some(ip) = silent.source.parse::<std::net::IpAddr>().ok().filter(|_| silent.is_site) else {
-        return Balancer::Own;
+        return Balancer::Unmanaged;
     };
     match fleet.present().find(|(_, record)| record.address.ip() == ip) {
         Some((host, _)) if view.silent.contains_key(host) => Balancer::UnreachableFront(host.clone()),
@@ -67,14 +68,14 @@ impl Outage {
         let balancer = match &self.balancer {
             Balancer::Front(host) | Balancer::UnreachableFront(host) => format!("Caddy on {host}"),
             Balancer::RemovedFront => format!("Caddy at {}", self.source),
-            Balancer::Own => format!("the balancer at {}", self.source),
+            Balancer::Unmanaged => format!("the balancer at {}", self.source),
         };
-        let services = some_of(&names(&self.services), MAX_NAMES);
-        let hosts = some_of(&names(&self.hosts), MAX_NAMES);
+        let services = join_truncated(&names(&self.services), MAX_NAMES);
+        let hosts = join_truncated(&names(&self.hosts), MAX_NAMES);
         format!("{balancer} sends no health checks to {services} on {hosts}")
     }
 
-    /// Never suggests a restart, because a Caddy that misses only some hosts still serves visitors.
+    /// Advice for the operator. It never suggests restarting Caddy, which may still serve visitors through other hosts.
     pub(crate) fn remedy(&self) -> String {
         match &self.balancer {
             Balancer::Front(host) => format!(
@@ -90,7 +91,7 @@ impl Outage {
                  and run `deployinator setup`. If you added it to balancer.from, delete it there"
                     .to_owned()
             }
-            Balancer::Own => {
+            Balancer::Unmanaged => {
                 "check that it runs, and can reach balancer.port. If you have retired it, update \
                               balancer.from"
                     .to_owned()
@@ -101,7 +102,7 @@ impl Outage {
     pub(super) fn notice(&self) -> v1::Notice {
         let hosts = match &self.balancer {
             Balancer::Front(host) | Balancer::UnreachableFront(host) => vec![host.to_string()],
-            Balancer::RemovedFront | Balancer::Own => names(&self.hosts),
+            Balancer::RemovedFront | Balancer::Unmanaged => names(&self.hosts),
         };
         v1::Notice { hosts, text: format!("{}: {}", self.summary(), self.remedy()) }
     }

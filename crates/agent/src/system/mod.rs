@@ -1,4 +1,4 @@
-//! Connects this host's system machine to the cluster.
+//! Connects the state machine that updates this host's operating system (`@system`) to the cluster.
 
 pub(crate) mod witness;
 
@@ -43,9 +43,11 @@ pub(crate) async fn run(services: Services) {
 
 async fn drive(services: Services) -> Result<(), Box<dyn Error + Send + Sync>> {
     let Services { context, link, distribution, assignments, .. } = services.clone();
-    let (settings, state_dir) = (context.settings.clone(), context.state.path());
+    let settings = context.settings.clone();
+    let state_dir = context.state.path();
     let Some(system) = settings.system.clone() else {
-        // If the release on trial has dropped [system], its guard will roll back, and expects the services to be down.
+        // A system release that is being tried may have removed the [system] table. The guard process then rolls it
+        // back, and expects the services to stay suspended until it has finished.
         while supervisor::guard::is_running(&host::system::dir(state_dir)) {
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
@@ -79,7 +81,7 @@ impl Agent for Services {
     }
 
     fn services(&self) -> BTreeMap<ServiceName, BTreeSet<ServiceName>> {
-        self.roster
+        self.running_services
             .borrow()
             .iter()
             .map(|(name, it)| (name.clone(), it.table.settings.after.clone()))
@@ -89,7 +91,7 @@ impl Agent for Services {
     fn publish(&self, sighting: Sighting) {
         let step = Some(sighting.waits_for.clone());
         if self.context.system_status.send_replace(Some(sighting)).map(|before| before.waits_for) != step {
-            self.moved.notify_one();
+            self.status_changed.notify_one();
         }
     }
 }

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use config::{Settings, Tls};
 use model::Role;
 use ports::fault::Chain;
-use tls::{Book, CA_WARNING_PERIOD, Connector, Credentials, FilesError, Kind, Name, OwnKey, Sources};
+use tls::{Book, CA_WARNING_PERIOD, Connector, Credentials, FilesError, Kind, Name, SelfSignedKey, Sources};
 use tokio::time::Instant;
 use tracing::{info, warn};
 
@@ -39,7 +39,8 @@ pub(crate) fn from_files(settings: &Settings) -> Result<Option<Credentials>, Sec
         .transpose()?;
     let Some(folder) = folder else { return Ok(None) };
     let credentials = Credentials::open(folder)?;
-    let (name, host) = (credentials.name(), settings.agent.host.clone());
+    let name = credentials.name();
+    let host = settings.agent.host.clone();
     if name.host().as_ref() == Some(&host) {
         Ok(Some(credentials))
     } else {
@@ -61,10 +62,13 @@ pub(crate) fn open(
     let book = Book::open(&state.tls().join("keys.json"), cluster.as_str());
     let keys = Arc::new(Keys::new(book, configuration.clone(), fleets, cloud));
     let name =
-        Name { fleet: format!("spiffe://{cluster}"), kind: Kind::Host, own: settings.agent.host.to_string() };
-    let own = tls.aws.then(|| OwnKey { file: state.tls().join("tls.key"), name, ca: tls.ca.clone() });
-    let credentials =
-        Credentials::new(Sources { folder: tls.folder.clone(), own, notary: Some(keys.clone()) })?;
+        Name { fleet: format!("spiffe://{cluster}"), kind: Kind::Host, id: settings.agent.host.to_string() };
+    let own = tls.aws.then(|| SelfSignedKey { file: state.tls().join("tls.key"), name, ca: tls.ca.clone() });
+    let credentials = Credentials::new(Sources {
+        folder: tls.folder.clone(),
+        self_signed: own,
+        notary: Some(keys.clone()),
+    })?;
     if let Some(key) = credentials.own_key() {
         info!(%key, "this host authenticates with its own key");
     }
@@ -151,7 +155,7 @@ impl Periodic for CertificateReload {
             self.warned = None;
             info!(name = %self.credentials.name(), "reloaded this host's certificate");
         }
-        if self.warned.is_none_or(|warned| EXPIRY_WARNING_INTERVAL <= warned.elapsed()) {
+        if self.warned.is_none_or(|warned| warned.elapsed() >= EXPIRY_WARNING_INTERVAL) {
             for warning in expiries(&self.credentials) {
                 self.warned = Some(Instant::now());
                 warn!("{warning}");

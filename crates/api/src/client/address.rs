@@ -61,10 +61,10 @@ impl FromStr for Address {
             return format!("[{address}]:{DEFAULT_PORT}").parse().map(network).map_err(|_| invalid());
         }
         let authority: Authority = bare.parse().map_err(|_| invalid())?;
-        let named = !authority.host().is_empty() && !authority.as_str().contains('@');
+        let has_host = !authority.host().is_empty() && !authority.as_str().contains('@');
         match authority.port() {
-            Some(port) if named && port.as_str().parse::<u16>().is_ok() => Ok(network(authority)),
-            None if named && !authority.as_str().ends_with(':') => {
+            Some(port) if has_host && port.as_str().parse::<u16>().is_ok() => Ok(network(authority)),
+            None if has_host && !authority.as_str().ends_with(':') => {
                 format!("{authority}:{DEFAULT_PORT}").parse().map(network).map_err(|_| invalid())
             }
             _ => Err(invalid()),

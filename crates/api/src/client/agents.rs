@@ -33,7 +33,7 @@ const PROOF_TIMEOUT: Duration = Duration::from_secs(15);
 /// The known agents. The one that responded last is tried first.
 pub(super) struct Agents {
     agents: Vec<(Address, Mutex<Option<Channel>>)>,
-    first: AtomicUsize,
+    preferred: AtomicUsize,
     answered: AtomicBool,
     pub(super) tls: Option<Credentials>,
     /// With TLS, the host whose certificate the agent must have.
@@ -49,7 +49,7 @@ impl Agents {
         let agents = addresses.into_iter().map(|address| (address, Mutex::new(None))).collect();
         Self {
             agents,
-            first: AtomicUsize::new(0),
+            preferred: AtomicUsize::new(0),
             answered: AtomicBool::new(false),
             tls,
             host: None,
@@ -73,14 +73,14 @@ impl Agents {
         Self { keepalive_timeout: crate::NO_PING_TIMEOUT, ..self.pinned(None) }
     }
 
-    /// One list for each address at which `host` may be reached with its identity verified: its own, and the known
-    /// ones, which may be tunnels. Without TLS, only a loopback address is safe.
-    pub(super) fn routes_to(&self, host: &HostId, own: SocketAddr) -> Vec<Self> {
-        let own_address = own.to_string().parse::<Address>().ok();
+    /// The ways to reach `host` with its identity verified, each as a list of one agent: its `advertised` address, then
+    /// this client's known addresses, which may be tunnels to it. Without TLS, only a loopback address is safe.
+    pub(super) fn routes_to(&self, host: &HostId, advertised: SocketAddr) -> Vec<Self> {
+        let own_address = advertised.to_string().parse::<Address>().ok();
         let known = self.in_order().map(|agent| self.address(agent).clone());
         let known =
             known.filter(|it| self.tls.is_some() && !it.is_socket() && Some(it) != own_address.as_ref());
-        let direct = own_address.clone().filter(|_| self.tls.is_some() || own.ip().is_loopback());
+        let direct = own_address.clone().filter(|_| self.tls.is_some() || advertised.ip().is_loopback());
         let route = |address| Self {
             host: Some(host.clone()),
             ..Self::new(vec![address], self.timeouts, self.tls.clone())
@@ -109,7 +109,8 @@ impl Agents {
 
     /// The indices of all agents, starting with the preferred one.
     pub(super) fn in_order(&self) -> impl Iterator<Item = usize> + use<> {
-        let (first, count) = (self.first.load(Ordering::Relaxed), self.agents.len());
+        let first = self.preferred.load(Ordering::Relaxed);
+        let count = self.agents.len();
         (0..count).map(move |offset| (first + offset) % count)
     }
 
@@ -119,7 +120,7 @@ impl Agents {
 
     /// Records a response from `agent`, and makes it the preferred agent.
     pub(super) fn prefer(&self, agent: usize) {
-        self.first.store(agent, Ordering::Relaxed);
+        self.preferred.store(agent, Ordering::Relaxed);
         self.answered.store(true, Ordering::Relaxed);
     }
 
@@ -131,7 +132,7 @@ impl Agents {
     /// Drops the connection to `agent` after a failure. If it was the preferred agent, the next one takes its place.
     pub(super) fn avoid(&self, agent: usize) {
         *self.slot(agent) = None;
-        let _ = self.first.compare_exchange(
+        let _ = self.preferred.compare_exchange(
             agent,
             (agent + 1) % self.agents.len(),
             Ordering::Relaxed,
@@ -139,7 +140,8 @@ impl Agents {
         );
     }
 
-    /// The agents with a cached connection. It may have been closed unnoticed, so they deserve a second attempt.
+    /// The agents with a cached connection. Such a connection may have closed unnoticed, so callers retry these agents
+    /// once after a transport error.
     pub(super) fn connected(&self) -> BTreeSet<usize> {
         (0..self.count()).filter(|agent| self.slot(*agent).is_some()).collect()
     }
@@ -178,7 +180,9 @@ impl Agents {
             .keep_alive_while_idle(true);
         let connected = match &self.tls {
             Some(tls) if !self.address(agent).is_socket() => Ok(endpoint
-                .connect_with_connector(Connector::new(tls.clone()).to_host(self.host.clone()).within(limit))
+                .connect_with_connector(
+                    Connector::new(tls.clone()).to_host(self.host.clone()).connect_timeout(limit),
+                )
                 .await),
             _ => timeout(limit, endpoint.connect_timeout(limit).connect()).await,
         };

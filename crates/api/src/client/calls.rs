@@ -26,25 +26,25 @@ pub(super) struct CallInfo {
     call: Call,
     retry: Retry,
     /// The action, as shown in errors.
-    what: String,
+    action: String,
     /// The command that shows whether the call took effect, if its response is lost.
     check_command: String,
 }
 
 impl CallInfo {
     /// A call that changes state.
-    pub(super) fn change(call: Call, what: String, check_command: String) -> Self {
-        Self { call, retry: call.rules().retry, what, check_command }
+    pub(super) fn change(call: Call, action: String, check_command: String) -> Self {
+        Self { call, retry: call.rules().retry, action, check_command }
     }
 
     /// A call to treat as read-only, such as a dry run.
-    pub(super) fn query(call: Call, what: String) -> Self {
-        Self { call, retry: Retry::ReadOnly, what, check_command: String::new() }
+    pub(super) fn query(call: Call, action: String) -> Self {
+        Self { call, retry: Retry::ReadOnly, action, check_command: String::new() }
     }
 }
 
 /// The command that lists a service's rollouts.
-pub(super) fn history_of(service: &str) -> String {
+pub(super) fn history_command(service: &str) -> String {
     format!("`deployinator history --service {service}`")
 }
 
@@ -58,10 +58,10 @@ impl Client {
     /// # Errors
     /// Fails if the request is refused, there is no quorum, or no agent is reachable.
     pub async fn push(&self, push: v1::PushRequest) -> Result<v1::PushResponse, ClientError> {
-        let what = format!("push {} to {}", push.source, services_of(&push));
-        let check_command = history_of(&push.service);
+        let action = format!("push {} to {}", push.source, services_of(&push));
+        let check_command = history_command(&push.service);
         let call = async |mut stub: Stub<Signing>| stub.push(push.clone()).await;
-        self.call(CallInfo::change(Call::Push, what, check_command), call).await
+        self.call(CallInfo::change(Call::Push, action, check_command), call).await
     }
 
     /// Returns the caller's authenticated identity and role.
@@ -90,9 +90,9 @@ impl Client {
         &self,
         request: v1::StatementRequest,
     ) -> Result<v1::StatementResponse, ClientError> {
-        let what = format!("get the statement to sign for {}", request.release);
+        let action = format!("get the statement to sign for {}", request.release);
         let call = async |mut stub: Stub<Signing>| stub.statement(request.clone()).await;
-        self.call(CallInfo::query(Call::Statement, what), call).await
+        self.call(CallInfo::query(Call::Statement, action), call).await
     }
 
     /// Asks an agent to download an archive before a push. Returns the progress, or `None` once the push can proceed.
@@ -112,8 +112,8 @@ impl Client {
             }
             response => response,
         };
-        let attempted = CallInfo::query(Call::Fetch, format!("push {source} to {service}"));
-        Ok(self.call(attempted, call).await?.fetched)
+        let info = CallInfo::query(Call::Fetch, format!("push {source} to {service}"));
+        Ok(self.call(info, call).await?.fetched)
     }
 
     /// Simulates a push without changing anything.
@@ -121,12 +121,12 @@ impl Client {
     /// # Errors
     /// Fails if the push would be refused, there is no quorum, or no agent is reachable.
     pub async fn preview_push(&self, push: v1::PushRequest) -> Result<v1::PreviewPushResponse, ClientError> {
-        let what = format!("preview a push of {} to {}", push.source, services_of(&push));
+        let action = format!("preview a push of {} to {}", push.source, services_of(&push));
         let v1::PushRequest { service, source, policy, also, downtime, rename_from, .. } = push;
         let request =
             v1::PreviewPushRequest { service, source, policy, release: None, also, downtime, rename_from };
         let call = async |mut stub: Stub<Signing>| stub.preview_push(request.clone()).await;
-        self.call(CallInfo::query(Call::PreviewPush, what), call).await
+        self.call(CallInfo::query(Call::PreviewPush, action), call).await
     }
 
     /// Rolls services back. Needs fleet level 4.
@@ -135,8 +135,9 @@ impl Client {
     /// Fails if the request is refused, there is no quorum, no agent is reachable, or the response is lost.
     pub async fn revert(&self, request: &v1::RevertRequest) -> Result<v1::RevertResponse, ClientError> {
         let call = async |mut stub: Stub<Signing>| stub.revert(request.clone()).await;
-        let (what, check_command) = (format!("roll back {}", request.service), history_of(&request.service));
-        self.call(CallInfo::change(Call::Revert, what, check_command), call).await
+        let action = format!("roll back {}", request.service);
+        let check_command = history_command(&request.service);
+        self.call(CallInfo::change(Call::Revert, action, check_command), call).await
     }
 
     /// Plans a rollback without changing anything. Needs fleet level 4.
@@ -163,8 +164,9 @@ impl Client {
     ) -> Result<v1::PushResponse, ClientError> {
         let request = v1::RollbackRequest { service: service.to_string(), by: Some(by.into()), basis };
         let call = async |mut stub: Stub<Signing>| stub.rollback(request.clone()).await;
-        let (what, check_command) = (format!("roll back {service}"), history_of(&request.service));
-        self.call(CallInfo::change(Call::Rollback, what, check_command), call).await
+        let action = format!("roll back {service}");
+        let check_command = history_command(&request.service);
+        self.call(CallInfo::change(Call::Rollback, action, check_command), call).await
     }
 
     /// Like [`Self::rollback`], but also quarantines the current release.
@@ -179,9 +181,9 @@ impl Client {
     ) -> Result<v1::PushResponse, ClientError> {
         let request = v1::RollbackRequest { service: service.to_string(), by: Some(by.into()), basis };
         let call = async |mut stub: Stub<Signing>| stub.rollback_and_quarantine(request.clone()).await;
-        let (what, check_command) =
-            (format!("roll back {service} with --quarantine"), history_of(&request.service));
-        self.call(CallInfo::change(Call::RollbackAndQuarantine, what, check_command), call).await
+        let action = format!("roll back {service} with --quarantine");
+        let check_command = history_command(&request.service);
+        self.call(CallInfo::change(Call::RollbackAndQuarantine, action, check_command), call).await
     }
 
     /// Restarts a service's current release on all its hosts.
@@ -195,8 +197,9 @@ impl Client {
     ) -> Result<v1::PushResponse, ClientError> {
         let request = v1::RestartRequest { service: service.to_string(), by: Some(by.into()) };
         let call = async |mut stub: Stub<Signing>| stub.restart(request.clone()).await;
-        let (what, check_command) = (format!("restart {service}"), history_of(&request.service));
-        self.call(CallInfo::change(Call::Restart, what, check_command), call).await
+        let action = format!("restart {service}");
+        let check_command = history_command(&request.service);
+        self.call(CallInfo::change(Call::Restart, action, check_command), call).await
     }
 
     /// Performs an operation, and returns the revision at which it was applied.
@@ -216,15 +219,15 @@ impl Client {
     }
 
     async fn send_operation(&self, request: Operation) -> Result<v1::OperateResponse, ClientError> {
-        let (service, what) = request.describe();
+        let (service, action) = request.describe();
         let check_command = match service {
             Some(service) => format!("`deployinator events --service {service}`"),
             None if matches!(request.call(), Call::Freeze | Call::Thaw) => "`deployinator status`".to_owned(),
             None => "`deployinator hosts list`".to_owned(),
         };
-        let attempted = CallInfo::change(request.call(), what, check_command);
+        let info = CallInfo::change(request.call(), action, check_command);
         let call = async |stub: Stub<Signing>| request.clone().send(stub).await;
-        self.call(attempted, call).await
+        self.call(info, call).await
     }
 
     /// Asks the first reachable agent to form a cluster without the given hosts.
@@ -233,52 +236,53 @@ impl Client {
     /// Fails if the request is refused, or no agent is reachable.
     pub async fn bootstrap_without(&self, without: &[HostId], by: Operator) -> Result<(), ClientError> {
         let names: Vec<String> = without.iter().map(ToString::to_string).collect();
-        let what = format!("form a cluster without {}", names.join(", "));
+        let action = format!("form a cluster without {}", names.join(", "));
         let check_command = "`deployinator cluster show`".to_owned();
         let request = v1::ClusterBootstrapRequest { without: names, by: Some(by.into()) };
         let call = async |mut stub: Stub<Signing>| stub.cluster_bootstrap(request.clone()).await;
-        self.call(CallInfo::change(Call::ClusterBootstrap, what, check_command), call).await.map(drop)
+        self.call(CallInfo::change(Call::ClusterBootstrap, action, check_command), call).await.map(drop)
     }
 
     /// Tries the agents in order until one responds or the call times out.
     pub(super) async fn call<R: crate::Texts>(
         &self,
-        attempted: CallInfo,
+        info: CallInfo,
         call: impl AsyncFn(Stub<Signing>) -> Result<Response<R>, Status>,
     ) -> Result<R, ClientError> {
-        let CallInfo { call: method, retry, what, check_command } = attempted;
+        let CallInfo { call: method, retry, action, check_command } = info;
         let proof_timeout = self.agents.proof_timeout();
         let limit = method.rules().timeout.max(self.agents.timeouts.call) + proof_timeout;
         let began = Instant::now();
-        let left_of = |limit: Duration| limit.saturating_sub(began.elapsed());
+        let remaining = |limit: Duration| limit.saturating_sub(began.elapsed());
         let mut failures = Failures::default();
         let mut waiting: VecDeque<usize> = self.agents.in_order().collect();
         let mut connected = self.agents.connected();
         while let Some(agent) = waiting.pop_front() {
             // Connecting uses the general timeout, so that even a slow call fails quickly if no agent is reachable.
-            let left = left_of(self.agents.timeouts.call);
-            // A timeout during the agent's search for a leader would turn a definite failure into an unknown result.
+            let left = remaining(self.agents.timeouts.call);
+            // After a report of no quorum, do not send a change with too little time left. If it timed out while the
+            // agent searched for a leader, a definite failure would become an unknown result.
             let too_late =
                 retry != Retry::ReadOnly && failures.no_quorum.is_some() && left < LEADER_SEARCH_TIMEOUT;
             if left.is_zero() || too_late {
                 failures.attempts.push(self.agents.attempt(agent, "not tried: timed out"));
                 continue;
             }
-            let share = left / u32::try_from(waiting.len() + 1).unwrap_or(u32::MAX);
-            let stub = match self.agents.connect(agent, share).await {
+            let connect_timeout = left / u32::try_from(waiting.len() + 1).unwrap_or(u32::MAX);
+            let stub = match self.agents.connect(agent, connect_timeout).await {
                 Ok(stub) => stub,
                 Err(attempt) => {
                     self.agents.avoid(agent);
-                    failures.not_reached(&what, attempt);
+                    failures.record_connect_failure(&action, attempt);
                     continue;
                 }
             };
-            let left = left_of(limit);
+            let left = remaining(limit);
             let address = self.agents.address(agent).clone();
             let status = match timeout(left, call(stub)).await {
                 Ok(Ok(response)) => {
                     self.agents.prefer(agent);
-                    return Ok(self.received(response.into_inner()));
+                    return Ok(self.sanitize_response(response.into_inner()));
                 }
                 Ok(Err(status)) => status,
                 Err(_) => Status::deadline_exceeded(format!("no answer within {:.1} s", left.as_secs_f32())),
@@ -292,14 +296,21 @@ impl Client {
                     break;
                 }
                 Disposition::Refused { reason, exit, next, code } => {
-                    return Err(ClientError::Refused { attempted: what, address, reason, exit, next, code });
+                    return Err(ClientError::Refused {
+                        attempted: action,
+                        address,
+                        reason,
+                        exit,
+                        next,
+                        code,
+                    });
                 }
-                // The receiving host has answered. Any other agent would forward to the same host.
+                // This error comes from the host that receives the upload. Other agents would forward to the same host.
                 Disposition::TryNext { reason, next, .. }
                     if method == Call::Upload && status.code() == Code::FailedPrecondition =>
                 {
                     return Err(ClientError::Refused {
-                        attempted: what,
+                        attempted: action,
                         address,
                         reason,
                         exit: Exit::Unavailable,
@@ -308,7 +319,8 @@ impl Client {
                     });
                 }
                 Disposition::TryNext { reason, result_unknown: true, .. } if retry != Retry::ReadOnly => {
-                    let (can_retry, attempted) = (retry == Retry::Idempotent, what.clone());
+                    let can_retry = retry == Retry::Idempotent;
+                    let attempted = action.clone();
                     let check_command = check_command.clone();
                     failures.attempts.push(self.agents.attempt(agent, reason.clone()));
                     failures.lost.get_or_insert(ClientError::AnswerLost {
@@ -325,7 +337,7 @@ impl Client {
                 Disposition::TryNext { reason, no_quorum, next, .. } => {
                     failures.attempts.push(self.agents.attempt(agent, reason.clone()));
                     if no_quorum {
-                        let attempted = what.clone();
+                        let attempted = action.clone();
                         failures.no_quorum.get_or_insert(ClientError::NoQuorum {
                             attempted,
                             address,
@@ -333,12 +345,12 @@ impl Client {
                             next,
                         });
                     } else if status.code() == Code::Unauthenticated {
-                        failures.refused(&what, address, reason, next);
+                        failures.record_auth_failure(&action, address, reason, next);
                     }
                 }
             }
         }
-        Err(failures.error(what))
+        Err(failures.error(action))
     }
 }
 
@@ -353,16 +365,17 @@ pub(super) struct Failures {
 
 impl Failures {
     /// Records a failure to connect, including a failed authentication.
-    pub(super) fn not_reached(&mut self, attempted: &str, attempt: Attempt) {
+    pub(super) fn record_connect_failure(&mut self, attempted: &str, attempt: Attempt) {
         if attempt.auth_failed {
-            let (address, reason) = (attempt.address.clone(), attempt.reason.clone());
-            self.refused(attempted, address, reason, Some(AUTHENTICATION_HINT.into()));
+            let address = attempt.address.clone();
+            let reason = attempt.reason.clone();
+            self.record_auth_failure(attempted, address, reason, Some(AUTHENTICATION_HINT.into()));
         }
         self.attempts.push(attempt);
     }
 
     /// Records an authentication failure.
-    pub(super) fn refused(
+    pub(super) fn record_auth_failure(
         &mut self,
         attempted: &str,
         address: Address,

@@ -130,8 +130,8 @@ pub(super) enum Disposition {
 
 /// Classifies a status. An agent's refusals carry an exit code; transport errors do not.
 pub(super) fn classify(status: &tonic::Status) -> Disposition {
-    let next = refusal::next_of(status);
-    let message = || model::output::neutral(status.message()).into_owned();
+    let next = refusal::hint_of(status);
+    let message = || model::output::sanitize(status.message()).into_owned();
     let reason = || match status.source() {
         Some(source) => root_cause(source),
         None if status.message().is_empty() => status.code().description().to_owned(),

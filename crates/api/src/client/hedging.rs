@@ -1,4 +1,4 @@
-//! Hedged requests: a query goes to each agent shortly after the previous one, so a frozen or partitioned agent cannot
+//! Hedged requests: a query goes to each agent shortly after the previous one, so a stalled or partitioned agent cannot
 //! block it. Calls that change state are never hedged: see [`calls`](super::calls).
 
 use std::{error::Error as _, time::Duration};
@@ -38,7 +38,7 @@ impl Client {
             let outcome = match self.agents.connect(agent, left).await {
                 Err(attempt) => Outcome::NotReached(attempt),
                 Ok(stub) => call(stub).await.map_or_else(Outcome::Failed, |response| {
-                    Outcome::Answer(self.received(response.into_inner()))
+                    Outcome::Answer(self.sanitize_response(response.into_inner()))
                 }),
             };
             (agent, outcome)
@@ -46,7 +46,8 @@ impl Client {
         let mut waiting: Vec<usize> = self.agents.in_order().collect();
         waiting.reverse();
         let mut connected = self.agents.connected();
-        let (mut in_flight, mut pending) = (FuturesUnordered::new(), Vec::new());
+        let mut in_flight = FuturesUnordered::new();
+        let mut pending = Vec::new();
         let mut failures = Failures::default();
         let mut due = Instant::now();
         loop {
@@ -76,7 +77,7 @@ impl Client {
                 }
                 Outcome::NotReached(attempt) => {
                     self.agents.avoid(agent);
-                    failures.not_reached(&attempted, attempt);
+                    failures.record_connect_failure(&attempted, attempt);
                     continue;
                 }
                 Outcome::Failed(status) => status,
@@ -97,7 +98,7 @@ impl Client {
                         let error = ClientError::NoQuorum { attempted, address, reason, next };
                         failures.no_quorum.get_or_insert(error);
                     } else if status.code() == Code::Unauthenticated {
-                        failures.refused(&attempted, address, reason, next);
+                        failures.record_auth_failure(&attempted, address, reason, next);
                     }
                 }
             }
@@ -126,17 +127,17 @@ mod tests {
     };
 
     #[tokio::test]
-    async fn frozen_agents_do_not_block_response() {
+    async fn stalled_agents_do_not_block_response() {
         // The kernel accepts connections on these sockets, but nothing responds.
-        let frozen = [
+        let stalled = [
             TcpListener::bind("127.0.0.1:0").await.unwrap(),
             TcpListener::bind("127.0.0.1:0").await.unwrap(),
         ];
         let address_of =
-            |frozen: &TcpListener| frozen.local_addr().unwrap().to_string().parse::<Address>().unwrap();
+            |stalled: &TcpListener| stalled.local_addr().unwrap().to_string().parse::<Address>().unwrap();
         let history = v1::HistoryResponse { revision: 3, ..Default::default() };
         let live = FakeAgent::start(Script { history, ..Script::default() }).await;
-        let addresses = vec![address_of(&frozen[0]), address_of(&frozen[1]), live.address().clone()];
+        let addresses = vec![address_of(&stalled[0]), address_of(&stalled[1]), live.address().clone()];
         // The timeouts exceed the test's own, so only hedging can produce a response.
         let timeouts = Timeouts {
             connect: Duration::from_secs(60),

@@ -20,9 +20,9 @@ impl Client {
     /// Streams a service's logs. With `follow`, the stream stays open for new output.
     #[must_use]
     pub fn logs(&self, request: v1::LogsRequest) -> Logs {
-        let mut places = LogPositions::default();
-        request.after.iter().for_each(|place| places.seek(place));
-        Logs(Resuming::new(self.clone(), LogsSource { request, places }))
+        let mut positions = LogPositions::default();
+        request.after.iter().for_each(|position| positions.seek(position));
+        Logs(Resuming::new(self.clone(), LogsSource { request, positions }))
     }
 }
 
@@ -44,12 +44,12 @@ impl Logs {
 
 struct LogsSource {
     request: v1::LogsRequest,
-    places: LogPositions,
+    positions: LogPositions,
 }
 
 impl LogsSource {
     fn continuation(&self) -> v1::LogsRequest {
-        v1::LogsRequest { after: self.places.all(), ..self.request.clone() }
+        v1::LogsRequest { after: self.positions.all(), ..self.request.clone() }
     }
 }
 
@@ -57,7 +57,7 @@ impl Source for LogsSource {
     type Message = v1::LogsResponse;
     type Item = Item;
 
-    fn attempted(&self) -> String {
+    fn action(&self) -> String {
         format!("logs of {}", self.request.service)
     }
 
@@ -81,14 +81,15 @@ impl Source for LogsSource {
         match &mut item {
             // Use the agent's starting position only for logs that the client is not tracking yet.
             Item::Host(host) => {
-                for place in &host.places {
-                    if self.places.at(&place.log_key()).is_none() {
-                        self.places.seek(place);
+                for position in &host.places {
+                    if self.positions.at(&position.log_key()).is_none() {
+                        self.positions.seek(position);
                     }
                 }
             }
             Item::Lines(lines) => {
-                let (known, attempt) = (self.places.at(&lines.log_key()), lines.attempt);
+                let known = self.positions.at(&lines.log_key());
+                let attempt = lines.attempt;
                 lines.lines.retain(|line| known.is_none_or(|known| known < (attempt, line.next)));
                 if lines.lines.is_empty() {
                     return None;
@@ -96,7 +97,7 @@ impl Source for LogsSource {
             }
             Item::Gap(_) => (),
         }
-        self.places.advance(&item);
+        self.positions.advance(&item);
         Some(item)
     }
 

@@ -39,7 +39,8 @@ pub struct Timeouts {
     /// The timeout for reaching an agent, which is long enough to detect a missing quorum. Once connected, a call may take
     /// as long as its [`Call`](crate::Call) rules allow.
     pub call: Duration,
-    /// The timeout for opening a stream if no agent has responded yet. Also limits the time on an agent without a quorum.
+    /// The timeout for opening a stream if no agent has responded yet. It also limits how long a stream stays with an
+    /// agent that has no quorum before it tries another.
     pub stream: Duration,
     /// The timeout for resuming a stream at an agent that has a quorum.
     pub quorum: Duration,
@@ -60,7 +61,7 @@ impl Default for Timeouts {
 #[derive(Clone)]
 pub struct Client {
     agents: Arc<Agents>,
-    neutralizes: bool,
+    sanitizes_responses: bool,
 }
 
 impl Client {
@@ -73,7 +74,7 @@ impl Client {
     /// Like [`Self::new`], with custom timeouts.
     #[must_use]
     pub fn with_timeouts(addresses: Vec<Address>, timeouts: Timeouts) -> Self {
-        Self { agents: Arc::new(Agents::new(addresses, timeouts, None)), neutralizes: false }
+        Self { agents: Arc::new(Agents::new(addresses, timeouts, None)), sanitizes_responses: false }
     }
 
     /// Creates a client that authenticates with `credentials`, and accepts only agents of the same fleet.
@@ -81,31 +82,32 @@ impl Client {
     pub fn over_tls(addresses: Vec<Address>, credentials: Credentials) -> Self {
         Self {
             agents: Arc::new(Agents::new(addresses, Timeouts::default(), Some(credentials))),
-            neutralizes: false,
+            sanitizes_responses: false,
         }
     }
 
-    /// Makes all responses [safe to print](Texts::neutralize).
+    /// Makes all responses [safe to print](Texts::sanitize).
     #[must_use]
     pub fn for_printing(self) -> Self {
-        Self { neutralizes: true, ..self }
+        Self { sanitizes_responses: true, ..self }
     }
 
-    /// A client whose responses are unchanged, so that they can be sent back.
+    /// A client that does not sanitize responses, so that their values can be used in later requests.
     #[must_use]
     pub fn verbatim(self) -> Self {
-        Self { neutralizes: false, ..self }
+        Self { sanitizes_responses: false, ..self }
     }
 
-    /// Of the agents that this client has called, the one whose certificate expires first, if that is soon.
+    /// The earliest certificate expiry among the agents that this client has called, with its host. `None` unless it is
+    /// soon.
     #[must_use]
     pub fn expiring_agent(&self) -> Option<(tls::Expiry, model::HostId)> {
         self.agents.tls.as_ref()?.expiring_agent()
     }
 
-    fn received<M: Texts>(&self, mut message: M) -> M {
-        if self.neutralizes {
-            message.neutralize();
+    fn sanitize_response<M: Texts>(&self, mut message: M) -> M {
+        if self.sanitizes_responses {
+            message.sanitize();
         }
         message
     }

@@ -78,16 +78,16 @@ impl Client {
         };
         let response = self.hedge(attempted, fresh).await;
         match (response, stale.into_inner().unwrap_or_else(PoisonError::into_inner)) {
-            (Err(ClientError::NoQuorum { .. }), Some(kept)) => Ok(kept),
+            (Err(ClientError::NoQuorum { .. }), Some(newest)) => Ok(newest),
             (response, _) => response,
         }
     }
 }
 
 /// Keeps the stale response with the highest revision.
-fn keep_newest<R: MaybeStale>(kept: &Mutex<Option<R>>, response: R) {
-    let mut kept = kept.lock().unwrap_or_else(PoisonError::into_inner);
-    if kept.as_ref().is_none_or(|kept| kept.revision() < response.revision()) {
-        *kept = Some(response);
+fn keep_newest<R: MaybeStale>(newest: &Mutex<Option<R>>, response: R) {
+    let mut newest = newest.lock().unwrap_or_else(PoisonError::into_inner);
+    if newest.as_ref().is_none_or(|newest| newest.revision() < response.revision()) {
+        *newest = Some(response);
     }
 }

@@ -18,27 +18,30 @@ impl Client {
     /// # Errors
     /// Fails if the request is refused, the download is truncated, or no agent is reachable.
     pub async fn backup(&self) -> Result<(v1::Backup, Vec<u8>), ClientError> {
-        let attempted = CallInfo::query(Call::ClusterBackup, "back up the cluster".to_owned());
+        let info = CallInfo::query(Call::ClusterBackup, "back up the cluster".to_owned());
         let call = async |mut stub: Stub<Signing>| {
             let mut parts = stub.cluster_backup(v1::ClusterBackupRequest {}).await?.into_inner();
-            let (mut about, mut file) = (None, Vec::new());
+            let mut metadata = None;
+            let mut file = Vec::new();
             while let Some(part) = parts.message().await? {
                 match part.item {
-                    Some(Item::About(first)) => about = Some(first),
+                    Some(Item::About(first)) => metadata = Some(first),
                     Some(Item::Content(content)) => file.extend(content),
                     None => (),
                 }
             }
-            let about = about.ok_or_else(|| Status::unavailable("the response has no backup header"))?;
-            if usize::try_from(about.bytes).ok() != Some(file.len()) {
-                let (got, of) = (file.len(), about.bytes);
+            let metadata =
+                metadata.ok_or_else(|| Status::unavailable("the response has no backup header"))?;
+            if usize::try_from(metadata.bytes).ok() != Some(file.len()) {
+                let received = file.len();
+                let total = metadata.bytes;
                 return Err(Status::unavailable(format!(
-                    "the backup is truncated: received {got} of {of} bytes"
+                    "the backup is truncated: received {received} of {total} bytes"
                 )));
             }
-            Ok(Response::new((about, file)))
+            Ok(Response::new((metadata, file)))
         };
-        self.call(attempted, call).await
+        self.call(info, call).await
     }
 
     /// Rebuilds a lost cluster on the agent with the most complete log, or previews that in a dry run. Pass `backup` if no
@@ -51,12 +54,12 @@ impl Client {
         request: v1::ClusterRecoverRequest,
         backup: Option<&[u8]>,
     ) -> Result<v1::ClusterRecoverResponse, ClientError> {
-        let attempted = if request.dry_run {
+        let info = if request.dry_run {
             CallInfo::query(Call::ClusterRecover, "preview the recovery".to_owned())
         } else {
-            let (what, check_command) =
-                ("rebuild the cluster".to_owned(), "`deployinator cluster show`".to_owned());
-            CallInfo::change(Call::ClusterRecover, what, check_command)
+            let action = "rebuild the cluster".to_owned();
+            let check_command = "`deployinator cluster show`".to_owned();
+            CallInfo::change(Call::ClusterRecover, action, check_command)
         };
         let first = v1::ClusterRecoverRequest { from_backup: backup.is_some(), ..request };
         let rest = backup.iter().flat_map(|file| file.chunks(CHUNK_BYTES)).map(|part| {
@@ -65,6 +68,6 @@ impl Client {
         let messages: Vec<v1::ClusterRecoverRequest> = [first].into_iter().chain(rest).collect();
         let call =
             async |mut stub: Stub<Signing>| stub.cluster_recover(tokio_stream::iter(messages.clone())).await;
-        self.call(attempted, call).await
+        self.call(info, call).await
     }
 }

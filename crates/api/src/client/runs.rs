@@ -25,7 +25,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 pub struct RunOutput {
     stream: Streaming<v1::RunResponse>,
     edit: Option<Edit>,
-    /// Another connection to the agent. The stream's own has no ping timeout, and unread input can block calls on it.
+    /// A second connection to the agent, for liveness checks. The stream's connection is unsuitable: it has no ping
+    /// timeout, and unread input can block other calls on it.
     agent: Client,
 }
 
@@ -38,7 +39,7 @@ impl RunOutput {
         tokio::select! {
             biased;
             message = self.stream.message() => message.map_err(|it| it.message().to_owned()),
-            // The kernel reports the end of a local agent.
+            // No polling is needed on a Unix socket: the kernel closes it when the agent exits.
             () = self.agent.until_unreachable(), if !self.agent.is_socket_only() => Err("the agent does not respond".into()),
         }
     }
@@ -67,14 +68,14 @@ impl Texts for RunOutput {
     }
 }
 
-/// Spares the other agents a connection where a host's own address works.
+/// The delay before trying other addresses. It avoids needless connections if the host's own address works.
 const OWN_ADDRESS_HEAD_START: Duration = Duration::from_millis(250);
 
 impl Client {
     /// A client that calls only the agent at `address`, or else the one that answered last.
     #[must_use]
     pub fn pinned(&self, address: Option<Address>) -> Self {
-        Self { agents: Arc::new(self.agents.pinned(address)), neutralizes: self.neutralizes }
+        Self { agents: Arc::new(self.agents.pinned(address)), sanitizes_responses: self.sanitizes_responses }
     }
 
     /// A client that calls only `host`: at its `own` address, or at a known one, as behind NAT or a tunnel.
@@ -84,7 +85,7 @@ impl Client {
                 if index > 0 {
                     tokio::time::sleep(OWN_ADDRESS_HEAD_START).await;
                 }
-                let client = Self { agents: Arc::new(route), neutralizes: self.neutralizes };
+                let client = Self { agents: Arc::new(route), sanitizes_responses: self.sanitizes_responses };
                 client.who_am_i().await.ok().map(|_| client)
             });
         let mut attempts: FuturesUnordered<_> = attempts.collect();
@@ -93,7 +94,7 @@ impl Client {
                 return client.pinned(None);
             }
         }
-        // The caller's own call then reports why this address fails.
+        // No route works. Use the host's own address anyway, so that the caller's next call reports the error.
         self.pinned(own.to_string().parse().ok())
     }
 
@@ -104,10 +105,10 @@ impl Client {
     }
 
     fn suspendable(&self) -> Self {
-        Self { agents: Arc::new(self.agents.suspendable()), neutralizes: self.neutralizes }
+        Self { agents: Arc::new(self.agents.suspendable()), sanitizes_responses: self.sanitizes_responses }
     }
 
-    /// Returns after two failed calls in a row. One can also fail because this process was suspended.
+    /// Returns after two failed calls in a row. A single failure may only mean that this process was suspended.
     async fn until_unreachable(&self) {
         let mut failures = 0;
         while failures < 2 {
@@ -126,8 +127,8 @@ impl Client {
         start: v1::RunStart,
         input: mpsc::Receiver<run_request::Item>,
     ) -> Result<RunOutput, ClientError> {
-        let what = format!("run a command of {} on {}", start.service, start.host);
-        let attempted = CallInfo::change(Call::Run, what, list_command(&start.service));
+        let action = format!("run a command of {} on {}", start.service, start.host);
+        let info = CallInfo::change(Call::Run, action, list_command(&start.service));
         let items = tokio_stream::once(run_request::Item::Start(start)).chain(ReceiverStream::new(input));
         let requests = Mutex::new(Some(items.map(|item| v1::RunRequest { item: Some(item) })));
         let call = async |mut stub: Stub<Signing>| {
@@ -136,7 +137,7 @@ impl Client {
                 requests.ok_or_else(|| Status::unavailable("not tried: a command is sent only once"))?;
             Ok(stub.run(requests).await?.map(|stream| RunOutput::new(stream, self)))
         };
-        self.suspendable().call(attempted, call).await
+        self.suspendable().call(info, call).await
     }
 
     /// Lists a service's commands.
@@ -145,8 +146,8 @@ impl Client {
     /// Fails if the request is refused, or the agent is unreachable.
     pub async fn list_runs(&self, request: v1::ListRunsRequest) -> Result<Vec<v1::RunStatus>, ClientError> {
         let call = async |mut stub: Stub<Signing>| stub.list_runs(request.clone()).await;
-        let what = format!("list the runs of {}", request.service);
-        Ok(self.call(CallInfo::query(Call::ListRuns, what), call).await?.runs)
+        let action = format!("list the runs of {}", request.service);
+        Ok(self.call(CallInfo::query(Call::ListRuns, action), call).await?.runs)
     }
 
     /// Reads a detached command's output.
@@ -168,8 +169,8 @@ impl Client {
     /// Fails if the request is refused, the agent is unreachable, or the response is lost.
     pub async fn stop_run(&self, request: v1::StopRunRequest) -> Result<v1::RunStatus, ClientError> {
         let call = async |mut stub: Stub<Signing>| stub.stop_run(request.clone()).await;
-        let what = format!("stop run {}", request.run);
-        self.call(CallInfo::change(Call::StopRun, what, list_command(&request.service)), call).await
+        let action = format!("stop run {}", request.run);
+        self.call(CallInfo::change(Call::StopRun, action, list_command(&request.service)), call).await
     }
 }
 

@@ -11,7 +11,7 @@ use crate::{
 };
 
 impl Client {
-    /// A new id for the values of one change.
+    /// A random id for a batch: the secret values that are set together.
     #[must_use]
     pub fn new_batch() -> BatchId {
         rand::random::<u128>().into()
@@ -44,7 +44,7 @@ impl Client {
         };
         let mut first_error = None;
         for agents in self.agents.routes_to(host, address) {
-            let client = Self { agents: Arc::new(agents), neutralizes: self.neutralizes };
+            let client = Self { agents: Arc::new(agents), sanitizes_responses: self.sanitizes_responses };
             let call = async |mut stub: Stub<Signing>| stub.store_secrets(request.clone()).await;
             match client
                 .call(CallInfo::query(Call::StoreSecrets, format!("send the secrets to {host}")), call)
@@ -66,8 +66,8 @@ impl Client {
         request: &v1::ChangeSecretsRequest,
     ) -> Result<v1::ChangeSecretsResponse, ClientError> {
         let call = async |mut stub: Stub<Signing>| stub.change_secrets(request.clone()).await;
-        let what = format!("change the secrets of {}", request.service);
+        let action = format!("change the secrets of {}", request.service);
         let check_command = format!("`deployinator secrets list --service {}`", request.service);
-        self.call(CallInfo::change(Call::ChangeSecrets, what, check_command), call).await
+        self.call(CallInfo::change(Call::ChangeSecrets, action, check_command), call).await
     }
 }

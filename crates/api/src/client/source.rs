@@ -16,7 +16,7 @@ pub(super) trait Source {
     type Message: crate::Texts + 'static;
     type Item;
 
-    fn attempted(&self) -> String;
+    fn action(&self) -> String;
     /// Whether a system change may reboot the agents, or temporarily change their access rules, while the stream is open.
     fn spans_system_change(&self) -> bool {
         false
@@ -58,7 +58,7 @@ impl Source for WatchSource {
         self.service.is_system()
     }
 
-    fn attempted(&self) -> String {
+    fn action(&self) -> String {
         match self.rollout {
             Some(rollout) => format!("watch {rollout} of {}", self.service),
             None => format!("watch {}", self.service),
@@ -66,7 +66,8 @@ impl Source for WatchSource {
     }
 
     async fn open(&self, mut stub: Stub<Signing>) -> Result<Streaming<Self::Message>, Status> {
-        let (rollout, after) = (self.rollout.map(|rollout| rollout.0), self.after);
+        let rollout = self.rollout.map(|rollout| rollout.0);
+        let after = self.after;
         let request = v1::WatchRequest { service: self.service.to_string(), rollout, after };
         Ok(stub.watch(request).await?.into_inner())
     }
@@ -86,8 +87,10 @@ impl Source for WatchSource {
     fn advance(&mut self, item: Self::Item) -> Option<Self::Item> {
         // Pin the active rollout's id, so that a reconnect does not switch to a later rollout.
         if let (None, watch_response::Item::Picture(status)) = (self.rollout, &item) {
-            let here = status.service(self.service.as_str());
-            self.rollout = here.and_then(|here| here.active.as_ref()).map(v1::Rollout::followed);
+            let service_status = status.service(self.service.as_str());
+            self.rollout = service_status
+                .and_then(|service_status| service_status.active.as_ref())
+                .map(v1::Rollout::watched_id);
         }
         let is_new = match &item {
             watch_response::Item::Event(event) => is_new(&mut self.after, event),
@@ -116,7 +119,7 @@ impl Source for EventsSource {
     type Message = v1::EventsResponse;
     type Item = events_response::Item;
 
-    fn attempted(&self) -> String {
+    fn action(&self) -> String {
         self.service.as_ref().map_or_else(|| "events".to_owned(), |service| format!("events of {service}"))
     }
 

@@ -171,8 +171,8 @@ impl<S: Source> Resuming<S> {
             if self.finished {
                 return Ok(None);
             }
-            if let Some(waits) = self.due_notice()? {
-                return Ok(Some(Step::Waiting(waits)));
+            if let Some(notice) = self.due_notice()? {
+                return Ok(Some(Step::Waiting(notice)));
             }
             let Some((agent, stream)) = &mut self.open else {
                 self.reopen().await?;
@@ -186,7 +186,7 @@ impl<S: Source> Resuming<S> {
             match message {
                 Err(_) => self.fail_over(agent),
                 Ok(Ok(Some(message))) => {
-                    let item = S::item(self.client.received(message));
+                    let item = S::item(self.client.sanitize_response(message));
                     if let Some(item) = item.and_then(|item| self.accept(agent, item)) {
                         return Ok(Some(Step::Item(item)));
                     }
@@ -207,8 +207,8 @@ impl<S: Source> Resuming<S> {
         match S::quorum(&item) {
             Quorum::Present => (self.outage, self.failover_at) = (None, None),
             Quorum::Missing(stale) => {
-                let from = (self.address(agent), format!("no quorum: {}", stale.reason), NO_QUORUM_HINT);
-                self.outage().no_quorum = Some(from);
+                let report = (self.address(agent), format!("no quorum: {}", stale.reason), NO_QUORUM_HINT);
+                self.outage().no_quorum = Some(report);
                 // Another agent may see a quorum.
                 self.failover_at.get_or_insert(Instant::now() + self.client.agents.timeouts.stream);
             }
@@ -270,7 +270,7 @@ impl<S: Source> Resuming<S> {
     }
 
     fn timeout_error(&mut self, lasted: Duration) -> ClientError {
-        let attempted = self.source.attempted();
+        let attempted = self.source.action();
         let outage = self.outage();
         match &outage.no_quorum {
             Some((address, reason, next)) => ClientError::NoQuorum {
@@ -286,7 +286,7 @@ impl<S: Source> Resuming<S> {
     /// Switches to the next agent, which may have a quorum. With a single agent, keeps waiting for an election.
     fn fail_over(&mut self, agent: usize) {
         self.failover_at = None;
-        if 1 < self.client.agents.count() {
+        if self.client.agents.count() > 1 {
             self.open = None;
             self.client.agents.avoid(agent);
         } else {
@@ -301,17 +301,18 @@ impl<S: Source> Resuming<S> {
         }
         (self.open, self.failover_at) = (None, None);
         self.outage();
-        let attempt = self.failed(agent, status)?;
+        let attempt = self.record_failure(agent, status)?;
         Ok(Step::Lost(attempt))
     }
 
     /// Records a failed attempt. Returns an error if the refusal is final.
-    fn failed(&mut self, agent: usize, status: &Status) -> Result<Attempt, ClientError> {
+    fn record_failure(&mut self, agent: usize, status: &Status) -> Result<Attempt, ClientError> {
         self.client.agents.avoid(agent);
         match classify(status) {
             Disposition::TryNext { reason, no_quorum, next, .. } => {
                 if status.code() == Code::Unauthenticated {
-                    let (attempted, address) = (self.source.attempted(), self.address(agent));
+                    let attempted = self.source.action();
+                    let address = self.address(agent);
                     self.auth_errors.push(ClientError::unauthenticated(
                         attempted,
                         address,
@@ -324,14 +325,15 @@ impl<S: Source> Resuming<S> {
                 self.reached_agent |= is_behind;
                 if no_quorum {
                     let next = if is_behind { LAGGING_HINT } else { NO_QUORUM_HINT };
-                    let from = (self.address(agent), reason.clone(), next);
-                    self.outage().no_quorum = Some(from);
+                    let report = (self.address(agent), reason.clone(), next);
+                    self.outage().no_quorum = Some(report);
                 }
                 Ok(self.client.agents.attempt(agent, reason))
             }
             Disposition::Refused { reason, exit, next, code } => {
                 self.finished = true;
-                let (attempted, address) = (self.source.attempted(), self.address(agent));
+                let attempted = self.source.action();
+                let address = self.address(agent);
                 Err(ClientError::Refused { attempted, address, reason, exit, next, code })
             }
         }
@@ -382,8 +384,10 @@ impl<S: Source> Resuming<S> {
             Err(attempt) => {
                 self.client.agents.avoid(agent);
                 if attempt.auth_failed {
-                    let (address, reason) = (attempt.address.clone(), attempt.reason.clone());
-                    let (attempted, next) = (self.source.attempted(), Some(AUTHENTICATION_HINT.into()));
+                    let address = attempt.address.clone();
+                    let reason = attempt.reason.clone();
+                    let attempted = self.source.action();
+                    let next = Some(AUTHENTICATION_HINT.into());
                     self.auth_errors.push(ClientError::unauthenticated(attempted, address, reason, next));
                 }
                 return Ok(Err(attempt));
@@ -394,11 +398,12 @@ impl<S: Source> Resuming<S> {
             Ok(Ok(stream)) => return Ok(Ok(stream)),
             Ok(Err(status)) => status,
             Err(_) => {
-                // The connection survived a keepalive, so the agent is alive but slow. The next round starts with another one.
+                // If the call waited long enough for a keepalive ping and the connection survived, the agent is alive
+                // but slow. The next round starts with another agent.
                 self.reached_agent |= self.client.agents.timeouts.stream / 2 < left;
                 Status::deadline_exceeded("no answer to the call")
             }
         };
-        self.failed(agent, &status).map(Err)
+        self.record_failure(agent, &status).map(Err)
     }
 }

@@ -6,7 +6,7 @@ use model::fleet::Operator;
 
 use super::{
     Client, ClientError,
-    calls::{CallInfo, history_of},
+    calls::{CallInfo, history_command},
 };
 use crate::{
     Call, SYSTEM, Signing,
@@ -24,16 +24,18 @@ impl Client {
     pub async fn reboot(&self, if_needed: bool, by: Operator) -> Result<v1::PushResponse, ClientError> {
         let request = v1::RebootRequest { by: Some(by.into()), if_needed };
         let call = async |mut stub: Stub<Signing>| stub.reboot(request.clone()).await;
-        self.call(CallInfo::change(Call::Reboot, "reboot the hosts".into(), history_of(SYSTEM)), call).await
+        self.call(CallInfo::change(Call::Reboot, "reboot the hosts".into(), history_command(SYSTEM)), call)
+            .await
     }
 
-    /// Acts as a witness by calling the preferred agent over a new connection. Returns the agent's nonce if it needs a witness.
+    /// Proves that the preferred agent is reachable during a system change, by calling it over a new connection. Returns
+    /// the agent's nonce if it is waiting for such a witness.
     ///
     /// # Errors
     /// Fails if the request is refused, or the agent is unreachable.
     pub async fn witness(&self, request: v1::WitnessRequest) -> Result<String, ClientError> {
         let call = async |mut stub: Stub<Signing>| stub.witness(request.clone()).await;
-        let attempted = CallInfo::query(Call::Witness, "act as a witness".into());
-        Ok(self.pinned(None).call(attempted, call).await?.nonce)
+        let info = CallInfo::query(Call::Witness, "act as a witness".into());
+        Ok(self.pinned(None).call(info, call).await?.nonce)
     }
 }

@@ -70,8 +70,8 @@ async fn unreachable_error_lists_every_attempt() {
 
 #[tokio::test]
 async fn silent_agent_times_out_within_five_seconds() {
-    let frozen = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address: Address = frozen.local_addr().unwrap().to_string().parse().unwrap();
+    let stalled = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address: Address = stalled.local_addr().unwrap().to_string().parse().unwrap();
     let live = FakeAgent::start(Script { status: Some(Ok(status(3, None))), ..Script::default() }).await;
     let began = Instant::now();
     let response = client(&[&address, live.address()]).status(None).await.unwrap();
@@ -152,7 +152,7 @@ async fn unknown_outcome_is_not_reported_as_no_quorum() {
     let pause = Operation::Pause(v1::PauseRequest { service: "web".into(), by: None });
     let error = client.operate(pause).await.unwrap_err();
     assert!(matches!(error, ClientError::AnswerLost { can_retry: false, .. }), "{error:?}");
-    let requests = one.script().operated.len() + two.script().operated.len();
+    let requests = one.script().operator_requests.len() + two.script().operator_requests.len();
     assert_eq!(requests, 1, "a resent pause could hit the next rollout");
 }
 
@@ -197,7 +197,7 @@ async fn client_reconnects_after_connection_closes() {
     for _ in 0..2 {
         let mut connection = None;
         let forward = async {
-            // The client learns of the closure only after it has sent its request.
+            // Close the previous connection only after the client has sent its next request on it.
             if let Some(stream) = stale.take() {
                 while stream.peek(&mut [0; 64]).await.unwrap() < 40 {
                     tokio::task::yield_now().await;

@@ -5,7 +5,7 @@ use tonic::{Code, Response, Streaming};
 
 use super::{
     Client, ClientError,
-    calls::{CallInfo, history_of},
+    calls::{CallInfo, history_command},
 };
 use crate::{
     Call, Signing,
@@ -20,7 +20,7 @@ impl Download {
     /// The next bytes, or `None` at the end.
     ///
     /// # Errors
-    /// The reason why the transfer has broken off.
+    /// Fails if the transfer is interrupted.
     pub async fn next(&mut self) -> Result<Option<Vec<u8>>, String> {
         let chunk = self.0.message().await.map_err(|status| status.message().to_owned())?;
         Ok(chunk.map(|chunk| chunk.data))
@@ -50,8 +50,8 @@ impl Client {
             }
             response => response,
         };
-        let what = format!("push {} to {}", request.source, request.service);
-        self.call(CallInfo::change(Call::PlanUpload, what, history_of(&request.service)), call).await
+        let action = format!("push {} to {}", request.source, request.service);
+        self.call(CallInfo::change(Call::PlanUpload, action, history_command(&request.service)), call).await
     }
 
     /// Sends one chunk.

@@ -1,4 +1,5 @@
-//! Maps the model's enums to those of the protocol.
+//! Maps the model's enums to those of the protocol. Some wire names differ, such as `Surroundings` for an infrastructure
+//! failure, because the released API cannot be renamed.
 
 use model::{
     fleet::{Availability, Cause, PartState, PhaseKind, Verdict},
@@ -55,7 +56,7 @@ macro_rules! two_way {
 }
 
 one_way!(Availability, v1::Availability, { In = In, Out = Out, Unknown = Unknown });
-one_way!(Cause, v1::Cause, { Release = Release, Surroundings = Surroundings });
+one_way!(Cause, v1::Cause, { Release = Release, Infrastructure = Surroundings });
 two_way!(OnFailure, v1::OnFailure, { Rollback = Rollback, Pause = Pause });
 two_way!(MigratePer, v1::MigratePer, { Fleet = Fleet, Host = Host });
 two_way!(Verdict, v1::Verdict, { Succeeded = Succeeded, Failed = Failed, Retry = Retry });
@@ -65,7 +66,7 @@ two_way!(GatePoint, v1::GatePoint, { Start = Start, Wave = Wave, Done = Done });
 two_way!(AlarmAction, v1::AlarmAction, { Halt = Halt, Rollback = Rollback });
 one_way!(GateState, v1::GateState, {
     Open = Open, Closed = Closed, Passed = Passed, Overridden = Overridden, Quiet = Quiet, Firing = Firing,
-    Unknown = Unknown, NotAsked = NotAsked,
+    Unknown = Unknown, NotPolled = NotAsked,
 });
 one_way!(PartState, v1::PartState, {
     Pending = Pending, Changing = Changing, Changed = Changed, Failed = Failed, Dropped = Dropped,

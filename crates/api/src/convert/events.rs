@@ -1,11 +1,14 @@
 //! Converts events. A client that does not know an event's `detail` can still show its `kind`, `text` and `tail`.
+//!
+//! The released API keeps some older names: `Moved` is a phase change, `Asked` is an operator's action, and
+//! `SettledWord` is the outcome of a host's change.
 
-use model::fleet::{Event, EventKind, Evidence, MigrationState, Settled, Task};
+use model::fleet::{ChangeOutcome, Event, EventKind, Evidence, MigrationState, Task};
 
 use super::{
     enums::ToWire,
     rollouts::{kind_to_wire, outcome_to_wire},
-    types::failed,
+    types::failure_to_wire,
 };
 use crate::v1::{self, event::Detail};
 
@@ -18,7 +21,7 @@ impl From<&Event> for v1::Event {
             rollout: event.rollout.map(|rollout| rollout.0),
             host: event.host.clone().map(Into::into),
             kind: event.kind.name().to_owned(),
-            text: super::system::sentence(event).unwrap_or_else(|| event.kind.to_string()),
+            text: super::system::event_text(event).unwrap_or_else(|| event.kind.to_string()),
             tail: event.kind.tail().to_owned(),
             detail: detail_to_wire(event),
         }
@@ -33,7 +36,7 @@ fn detail_to_wire(event: &Event) -> Option<Detail> {
             let by = Some(by.into());
             Detail::RolloutBegan(v1::RolloutBegan { release: id(release), kind, rollback_of, aborted, by })
         }
-        EventKind::RolloutMoved { phase } => Detail::RolloutMoved(phase.into()),
+        EventKind::RolloutPhaseChanged { phase } => Detail::RolloutMoved(phase.into()),
         EventKind::RolloutEnded { outcome } => {
             let (outcome, superseded_by) = outcome_to_wire(&outcome);
             Detail::RolloutEnded(v1::RolloutEnded { outcome, superseded_by })
@@ -51,18 +54,20 @@ fn detail_to_wire(event: &Event) -> Option<Detail> {
         EventKind::Retiring { release } => Detail::Retiring(release.into()),
         EventKind::Retired { release } => Detail::Retired(release.into()),
         EventKind::Dropped { reason } => Detail::Dropped(reason),
-        EventKind::Migration { release, state } => Detail::Migration(moved(release, state)),
-        EventKind::Task { task: Task::Contract, release, state } => Detail::Contract(moved(release, state)),
-        EventKind::Task { release, state, .. } => Detail::Backup(moved(release, state)),
+        EventKind::Migration { release, state } => Detail::Migration(migration_to_wire(release, state)),
+        EventKind::Task { task: Task::Contract, release, state } => {
+            Detail::Contract(migration_to_wire(release, state))
+        }
+        EventKind::Task { release, state, .. } => Detail::Backup(migration_to_wire(release, state)),
         EventKind::Floor { generation } => Detail::Floor(generation),
         EventKind::Granted { fence, to } => {
             Detail::Granted(v1::Granted { fence: Some(fence.into()), to: id(to) })
         }
-        EventKind::HostMoved { from, to, reason } => {
+        EventKind::HostPhaseChanged { from, to, reason } => {
             Detail::HostMoved(v1::HostMoved { from: from.to_wire(), to: to.to_wire(), reason })
         }
         EventKind::HostFailed { release, failure } => {
-            Detail::HostFailed(failed(event.host.as_ref()?, release.as_ref(), &failure))
+            Detail::HostFailed(failure_to_wire(event.host.as_ref()?, release.as_ref(), &failure))
         }
         EventKind::HostSettled { release, end } => Detail::HostSettled(settled_to_wire(id(release), end)),
         EventKind::Availability { availability, reason, tail } => {
@@ -81,7 +86,9 @@ fn detail_to_wire(event: &Event) -> Option<Detail> {
         EventKind::LockBroken { lock, by } => {
             Detail::LockBroken(v1::LockBroken { lock, by: Some(by.into()) })
         }
-        EventKind::Asked { what, by } => Detail::Asked(v1::Asked { what, by: Some(by.into()) }),
+        EventKind::OperatorAction { action, by } => {
+            Detail::Asked(v1::Asked { what: action, by: Some(by.into()) })
+        }
         EventKind::Enrolled | EventKind::StopsFirst | EventKind::SecondKey { .. } => return None,
         EventKind::Departed { evidence } => Detail::Departed(v1::Departed {
             removed_by: match evidence {
@@ -100,16 +107,16 @@ fn detail_to_wire(event: &Event) -> Option<Detail> {
     })
 }
 
-fn moved(release: model::ReleaseId, state: MigrationState) -> v1::MigrationMoved {
+fn migration_to_wire(release: model::ReleaseId, state: MigrationState) -> v1::MigrationMoved {
     v1::MigrationMoved { release: release.into(), state: Some(state.into()) }
 }
 
-fn settled_to_wire(release: Option<String>, end: Settled) -> v1::HostSettled {
-    let (word, reason) = match end {
-        Settled::Changed => (v1::SettledWord::Changed, String::new()),
-        Settled::Reverted => (v1::SettledWord::Reverted, String::new()),
-        Settled::Abandoned { reason } => (v1::SettledWord::Abandoned, reason),
-        Settled::Parked => (v1::SettledWord::Parked, String::new()),
+fn settled_to_wire(release: Option<String>, end: ChangeOutcome) -> v1::HostSettled {
+    let (outcome, reason) = match end {
+        ChangeOutcome::Changed => (v1::SettledWord::Changed, String::new()),
+        ChangeOutcome::Reverted => (v1::SettledWord::Reverted, String::new()),
+        ChangeOutcome::Abandoned { reason } => (v1::SettledWord::Abandoned, reason),
+        ChangeOutcome::Parked => (v1::SettledWord::Parked, String::new()),
     };
-    v1::HostSettled { release, end: word.into(), reason }
+    v1::HostSettled { release, end: outcome.into(), reason }
 }

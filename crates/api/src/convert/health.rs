@@ -13,14 +13,16 @@ impl From<Health> for v1::Health {
             ready: health.ready,
             status: health.status,
             probe: health.probe.map(Into::into),
-            standing: health.standing,
+            // The target's health, as the load balancer reports it.
+            standing: health.target_health,
             crash_loop: health.crash_loop,
             serving: health.serving,
             memory_bytes: health.memory_bytes,
             beside: health.beside.map(Into::into),
-            other: health
-                .other
-                .map(|other| v1::OtherSide { release: other.release.into(), step: other.step.word().into() }),
+            other: health.other.map(|other| v1::OtherSide {
+                release: other.release.into(),
+                step: other.step.label().into(),
+            }),
         }
     }
 }

@@ -27,13 +27,13 @@ use model::ids::InvalidId;
 pub(crate) use enums::FromWire;
 pub(crate) use gates::gate_name;
 pub use previews::reasons;
-pub use remedies::advised;
+pub use remedies::render_advice;
 pub(crate) use remedies::set_schema;
 pub(crate) use requests::parse_policy_operator;
 pub use requests::{Push, parse_operator, provenance_to_wire, rollback_and_quarantine, service};
 pub use rollouts::outcome_to_wire;
 pub use secrets::{check_secret_values, secret_notices, service_secrets};
-pub use types::failed;
+pub use types::failure_to_wire;
 
 /// A validation error in a field of a request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -62,23 +62,23 @@ impl TryFrom<v1::Policy> for Policy {
     fn try_from(wire: v1::Policy) -> Result<Self, Invalid> {
         check_size(&wire)?;
         let wave = match wire.wave {
-            Some(wave) => Some(count("wave", Some(wave), NonZeroU32::MIN)?),
+            Some(wave) => Some(parse_count("wave", Some(wave), NonZeroU32::MIN)?),
             None => DEFAULTS.wave,
         };
         let defaults = DEFAULTS.deadlines;
         let policy = Self {
-            max_unavailable: count("max_unavailable", wire.max_unavailable, DEFAULTS.max_unavailable)?,
-            canary: count("canary", wire.canary, DEFAULTS.canary)?,
+            max_unavailable: parse_count("max_unavailable", wire.max_unavailable, DEFAULTS.max_unavailable)?,
+            canary: parse_count("canary", wire.canary, DEFAULTS.canary)?,
             wave,
             soak: parse_duration("soak_ms", wire.soak_ms, DEFAULTS.soak, WAIT_LIMIT)?,
             wave_soak: parse_duration("wave_soak_ms", wire.wave_soak_ms, DEFAULTS.wave_soak, WAIT_LIMIT)?,
-            failure_tolerance: hosts(
+            failure_tolerance: check_host_count(
                 "failure_tolerance",
                 wire.failure_tolerance.unwrap_or(DEFAULTS.failure_tolerance),
             )?,
             on_failure: optional_enum("on_failure", wire.on_failure)?.unwrap_or(DEFAULTS.on_failure),
             migrate: optional_enum("migrate_per", wire.migrate_per)?.unwrap_or(DEFAULTS.migrate),
-            rollback_parallel: count(
+            rollback_parallel: parse_count(
                 "rollback_parallel",
                 wire.rollback_parallel,
                 DEFAULTS.rollback_parallel,
@@ -158,13 +158,13 @@ fn contract_after(wire: &v1::Policy) -> Result<ContractAfter, Invalid> {
 }
 
 /// Validates a host count of at least 1.
-fn count(field: &str, value: Option<u32>, default: NonZeroU32) -> Result<NonZeroU32, Invalid> {
+fn parse_count(field: &str, value: Option<u32>, default: NonZeroU32) -> Result<NonZeroU32, Invalid> {
     let Some(value) = value else { return Ok(default) };
-    NonZeroU32::new(hosts(field, value)?).ok_or_else(|| Invalid::new(field, "must be at least 1"))
+    NonZeroU32::new(check_host_count(field, value)?).ok_or_else(|| Invalid::new(field, "must be at least 1"))
 }
 
 /// Checks a host count against the upper limit.
-fn hosts(field: &str, value: u32) -> Result<u32, Invalid> {
+fn check_host_count(field: &str, value: u32) -> Result<u32, Invalid> {
     let too_many = || Invalid::new(field, format!("must be at most {HOSTS_LIMIT}"));
     (value <= HOSTS_LIMIT).then_some(value).ok_or_else(too_many)
 }

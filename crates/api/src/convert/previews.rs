@@ -3,13 +3,16 @@
 use model::{
     HostId,
     fleet::EXIT_HALTED,
-    planner::preview::{End, Forecast, MigrationAhead, Start, Turn, TurnHost, Wave},
+    planner::preview::{End, Forecast, MigrationForecast, Start, Turn, TurnHost, Wave},
 };
 
 use super::{convert_all, enums::ToWire, millis, rollouts::outcome_to_wire};
 use crate::v1;
 
 /// Fills in only the forecast. The agent adds its own name, any obstacles, and the hosts' reports.
+///
+/// The wire names are released API, and differ from the model's: the suffix `Ahead` marks a forecast, and `there` lists
+/// the hosts that already run the release.
 impl From<Forecast> for v1::PreviewPushResponse {
     fn from(forecast: Forecast) -> Self {
         let (start, other) = match forecast.start {
@@ -27,18 +30,18 @@ impl From<Forecast> for v1::PreviewPushResponse {
             other,
             replaces: forecast.replaces.map(|rollout| rollout.0),
             max_unavailable: forecast.max_unavailable,
-            out: reasons(forecast.out),
+            out: reasons(forecast.unavailable),
             busy: busy
                 .map(|(host, phase)| v1::HostBusy { host: host.into(), phase: phase.to_wire() })
                 .collect(),
-            there: convert_all(forecast.there),
+            there: convert_all(forecast.up_to_date),
             fetch: convert_all(forecast.fetch),
             migration: Some(forecast.migration.into()),
             waves: convert_all(forecast.waves),
-            left_out: reasons(forecast.left_out),
+            left_out: reasons(forecast.skipped),
             ..Self::default()
         };
-        preview.ends(&forecast.end);
+        preview.fill_outcome(&forecast.end);
         preview
     }
 }
@@ -46,26 +49,27 @@ impl From<Forecast> for v1::PreviewPushResponse {
 impl v1::PreviewPushResponse {
     /// Sets the predicted outcome and the exit code of `push --dry-run`: 0 if the push would succeed, or 3 if it would
     /// block on a hold that does not clear by itself.
-    pub fn ends(&mut self, end: &End) {
-        let (word, exit_code, (outcome, superseded_by)) = match end {
-            End::Over(outcome) => (v1::PreviewEnd::Over, outcome.exit_code(), outcome_to_wire(outcome)),
+    pub fn fill_outcome(&mut self, end: &End) {
+        let (kind, exit_code, (outcome, superseded_by)) = match end {
+            End::Finished(outcome) => (v1::PreviewEnd::Over, outcome.exit_code(), outcome_to_wire(outcome)),
             End::Held => (v1::PreviewEnd::Held, EXIT_HALTED, Default::default()),
-            End::Cut => (v1::PreviewEnd::Cut, 0, Default::default()),
+            End::Truncated => (v1::PreviewEnd::Cut, 0, Default::default()),
         };
-        (self.end, self.exit_code) = (word.into(), exit_code.into());
+        (self.end, self.exit_code) = (kind.into(), exit_code.into());
         (self.outcome, self.superseded_by) = (outcome, superseded_by);
     }
 }
 
-impl From<MigrationAhead> for v1::MigrationAhead {
-    fn from(forecast: MigrationAhead) -> Self {
-        let word = |word: v1::MigrationAheadWord| Self { word: word.into(), ..Self::default() };
+impl From<MigrationForecast> for v1::MigrationAhead {
+    fn from(forecast: MigrationForecast) -> Self {
+        // In the protocol, `word` is the variant tag.
+        let kind = |kind: v1::MigrationAheadWord| Self { word: kind.into(), ..Self::default() };
         match forecast {
-            MigrationAhead::NotNeeded => word(v1::MigrationAheadWord::NotNeeded),
-            MigrationAhead::Done => word(v1::MigrationAheadWord::Done),
-            MigrationAhead::NotReached => word(v1::MigrationAheadWord::NotReached),
-            MigrationAhead::Runs { per, hosts } => {
-                Self { per: per.to_wire(), hosts: convert_all(hosts), ..word(v1::MigrationAheadWord::Runs) }
+            MigrationForecast::NotNeeded => kind(v1::MigrationAheadWord::NotNeeded),
+            MigrationForecast::Done => kind(v1::MigrationAheadWord::Done),
+            MigrationForecast::NotReached => kind(v1::MigrationAheadWord::NotReached),
+            MigrationForecast::Runs { per, hosts } => {
+                Self { per: per.to_wire(), hosts: convert_all(hosts), ..kind(v1::MigrationAheadWord::Runs) }
             }
         }
     }
@@ -85,12 +89,12 @@ impl From<Wave> for v1::WaveAhead {
 
 impl From<Turn> for v1::TurnAhead {
     fn from(turn: Turn) -> Self {
-        let going = |going: TurnHost| v1::GoingAhead {
-            host: going.host.into(),
-            sick: going.sick,
-            beside: going.beside,
+        let turn_host = |turn_host: TurnHost| v1::GoingAhead {
+            host: turn_host.host.into(),
+            sick: turn_host.already_unavailable,
+            beside: turn_host.beside,
         };
-        Self { hosts: turn.hosts.into_iter().map(going).collect(), out: turn.out }
+        Self { hosts: turn.hosts.into_iter().map(turn_host).collect(), out: turn.unavailable }
     }
 }
 

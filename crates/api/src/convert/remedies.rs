@@ -79,7 +79,7 @@ pub(crate) fn set_schema(generation: u32, service: &str) -> String {
 
 /// Renders advice as text, with each remedy as a command line.
 #[must_use]
-pub fn advised(advice: &Advice) -> String {
+pub fn render_advice(advice: &Advice) -> String {
     advice.text(|remedy| format!("`{}`", command(remedy)), |at| format!("{} UTC", date(at.0)))
 }
 
@@ -121,7 +121,8 @@ fn call(remedy: &Remedy, choice: u32, service: &ServiceName) -> Option<v1::Remed
         Remedy::Remove(host) => (Call::RemoveHost, host.as_ref(), None, None),
         Remedy::FormWithout(host) => (Call::ClusterBootstrap, Some(host), None, None),
     };
-    // A remedy can apply to another service: a partner's contract, stop, job or gate, or an exclusion from `@system`.
+    // A remedy can apply to a service other than the hold's: it may concern the contract, stop, job or gate of a
+    // service that shares the database, or exclude a host from `@system`.
     let service = match remedy {
         Remedy::Contract(other)
         | Remedy::Stop(other)

@@ -2,7 +2,7 @@
 
 use model::{
     Policy, Release, ServiceName,
-    fleet::{Act, Operator, Provenance, PushOptions, Request, Rights},
+    fleet::{Mutation, Operator, Provenance, PushOptions, Request, Rights},
     system::Reboot,
 };
 
@@ -40,9 +40,9 @@ impl Push {
 
     /// The request to the fleet, given the release that the source resolves to.
     #[must_use]
-    pub fn into_act(self, release: Release) -> Act {
+    pub fn into_mutation(self, release: Release) -> Mutation {
         let Self { service, policy, by, provenance, options, .. } = self;
-        Act::Ask { service, by, request: Request::Push { release, policy, provenance, options } }
+        Mutation::Request { service, by, request: Request::Push { release, policy, provenance, options } }
     }
 }
 
@@ -66,7 +66,7 @@ pub(crate) fn parse_policy_operator(
 }
 
 pub(super) fn additional_services(also: &[String]) -> Result<Vec<ServiceName>, Invalid> {
-    if MAX_ADDITIONAL_SERVICES < also.len() {
+    if also.len() > MAX_ADDITIONAL_SERVICES {
         return Err(Invalid::new("also", format!("must name at most {MAX_ADDITIONAL_SERVICES} services")));
     }
     also.iter().map(|name| parse_id("also", name)).collect()
@@ -139,7 +139,7 @@ impl From<v1::Basis> for model::fleet::Basis {
     }
 }
 
-impl TryFrom<v1::RollbackRequest> for Act {
+impl TryFrom<v1::RollbackRequest> for Mutation {
     type Error = Invalid;
     fn try_from(wire: v1::RollbackRequest) -> Result<Self, Invalid> {
         rollback(wire, Request::Rollback)
@@ -150,22 +150,22 @@ impl TryFrom<v1::RollbackRequest> for Act {
 ///
 /// # Errors
 /// Fails if a field is invalid.
-pub fn rollback_and_quarantine(wire: v1::RollbackRequest) -> Result<Act, Invalid> {
+pub fn rollback_and_quarantine(wire: v1::RollbackRequest) -> Result<Mutation, Invalid> {
     rollback(wire, Request::RollbackAndQuarantine)
 }
 
-fn rollback(wire: v1::RollbackRequest, request: Request) -> Result<Act, Invalid> {
-    Ok(Act::Ask {
+fn rollback(wire: v1::RollbackRequest, request: Request) -> Result<Mutation, Invalid> {
+    Ok(Mutation::Request {
         service: parse_id("service", &wire.service)?,
         by: Operator { basis: wire.basis.map(Into::into), ..parse_operator(wire.by)? },
         request,
     })
 }
 
-impl TryFrom<v1::RestartRequest> for Act {
+impl TryFrom<v1::RestartRequest> for Mutation {
     type Error = Invalid;
     fn try_from(wire: v1::RestartRequest) -> Result<Self, Invalid> {
-        Ok(Self::Ask {
+        Ok(Self::Request {
             service: parse_id("service", &wire.service)?,
             by: parse_operator(wire.by)?,
             request: Request::Restart,
@@ -173,11 +173,11 @@ impl TryFrom<v1::RestartRequest> for Act {
     }
 }
 
-impl TryFrom<v1::RebootRequest> for Act {
+impl TryFrom<v1::RebootRequest> for Mutation {
     type Error = Invalid;
     fn try_from(wire: v1::RebootRequest) -> Result<Self, Invalid> {
         let request = Request::Reboot(if wire.if_needed { Reboot::IfNeeded } else { Reboot::Always });
-        Ok(Self::Ask { service: ServiceName::system(), by: parse_operator(wire.by)?, request })
+        Ok(Self::Request { service: ServiceName::system(), by: parse_operator(wire.by)?, request })
     }
 }
 

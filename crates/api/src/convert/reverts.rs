@@ -3,7 +3,7 @@
 use model::{
     Release,
     fleet::{
-        Act, MigrationState, Operator, Request, Revert, RevertAction, RevertInput, RevertPlan, Rollout,
+        MigrationState, Mutation, Operator, Request, Revert, RevertAction, RevertInput, RevertPlan, Rollout,
         Service,
     },
     secrets,
@@ -27,11 +27,11 @@ impl TryFrom<&v1::RevertRequest> for Revert {
     }
 }
 
-impl TryFrom<v1::RevertRequest> for Act {
+impl TryFrom<v1::RevertRequest> for Mutation {
     type Error = Invalid;
 
     fn try_from(wire: v1::RevertRequest) -> Result<Self, Invalid> {
-        Ok(Self::Ask {
+        Ok(Self::Request {
             service: parse_id("service", &wire.service)?,
             request: Request::Revert((&wire).try_into()?),
             by: Operator { basis: wire.basis.map(Into::into), ..parse_operator(wire.by)? },
@@ -42,7 +42,7 @@ impl TryFrom<v1::RevertRequest> for Act {
 impl v1::RevertPlan {
     /// Describes the plan that the fleet has made for `request`.
     #[must_use]
-    pub fn of(request: &Revert, plan: &RevertPlan<'_>) -> Self {
+    pub fn from_plan(request: &Revert, plan: &RevertPlan<'_>) -> Self {
         let (action, rollout) = match plan.action {
             RevertAction::Nothing => (v1::RevertAction::Nothing, None),
             RevertAction::Join(rollout) => (v1::RevertAction::Join, Some(rollout.id.0)),
@@ -50,8 +50,9 @@ impl v1::RevertPlan {
             RevertAction::RollBack(_) => (v1::RevertAction::RollBack, None),
             RevertAction::Deploy(_) => (v1::RevertAction::Deploy, None),
         };
-        let joins_push = matches!(plan.action, RevertAction::Join(rollout) if !rollout.goes_back());
-        let crossed = plan.action.target().filter(|_| !joins_push).map(|to| crossed(plan.input.service, to));
+        let joins_push = matches!(plan.action, RevertAction::Join(rollout) if !rollout.is_rollback());
+        let crossed =
+            plan.action.target().filter(|_| !joins_push).map(|to| crossed_migrations(plan.input.service, to));
         let quarantine = plan.quarantine.iter().map(|bad| {
             let is_current = plan.input.service.last_completed().is_some_and(|current| current.id == *bad);
             format!(
@@ -72,8 +73,8 @@ impl v1::RevertPlan {
             warnings: already_undone(plan.input)
                 .filter(|_| request.is_plain())
                 .into_iter()
-                .chain(skipped(request, plan))
-                .chain(dropped(plan))
+                .chain(skipped_warnings(request, plan))
+                .chain(dropped_warnings(plan))
                 .chain(database_effects(plan))
                 .chain(secrets_warning(plan, &kept_secrets))
                 .collect(),
@@ -83,7 +84,7 @@ impl v1::RevertPlan {
     }
 }
 
-/// The secrets that came with a later release, and that keep their current values.
+/// The secrets that were changed with a release later than the rollback's target. The rollback does not restore them.
 fn kept_secrets(request: &Revert, plan: &RevertPlan<'_>) -> Vec<String> {
     let RevertAction::RollBack(target) = plan.action else { return Vec::new() };
     let service = plan.input.service;
@@ -129,7 +130,8 @@ fn services_of(rollout: &Rollout) -> String {
 }
 
 fn summary(RevertPlan { input, action, from, quarantine }: &RevertPlan<'_>) -> Option<String> {
-    let (service, to) = (input.name, name(action.target()));
+    let service = input.name;
+    let to = name(action.target());
     Some(match action {
         RevertAction::Nothing if let Some(bad) = quarantine => format!("{service} has already left {bad}"),
         RevertAction::Nothing => {
@@ -140,7 +142,7 @@ fn summary(RevertPlan { input, action, from, quarantine }: &RevertPlan<'_>) -> O
             )
         }
         RevertAction::Join(rollout) => {
-            let back = if rollout.goes_back() { " back" } else { "" };
+            let back = if rollout.is_rollback() { " back" } else { "" };
             let mut text = format!("{} is already moving {service}{back} to {to}", rollout.id);
             if rollout.is_halted() || rollout.paused.is_some() {
                 text += &format!(", but is paused or halted; see why: `deployinator status {service}`");
@@ -163,12 +165,15 @@ fn summary(RevertPlan { input, action, from, quarantine }: &RevertPlan<'_>) -> O
             rollout.id
         ),
         RevertAction::Abort(rollout) => {
-            let of = if rollout.joint.is_empty() {
+            let services_suffix = if rollout.joint.is_empty() {
                 String::new()
             } else {
                 format!(" for {}", services_of(rollout))
             };
-            format!("aborting {}, which is in progress{of}: {service} rolls back to {to}", rollout.id)
+            format!(
+                "aborting {}, which is in progress{services_suffix}: {service} rolls back to {to}",
+                rollout.id
+            )
         }
         RevertAction::RollBack(to) | RevertAction::Deploy(to) if from.as_ref() == Some(&to.id) => {
             return None;
@@ -187,9 +192,9 @@ fn summary(RevertPlan { input, action, from, quarantine }: &RevertPlan<'_>) -> O
     })
 }
 
-fn skipped(request: &Revert, plan: &RevertPlan<'_>) -> Vec<String> {
+fn skipped_warnings(request: &Revert, plan: &RevertPlan<'_>) -> Vec<String> {
     let service = plan.input.name;
-    // An operator has already rolled back from the others.
+    // Do not warn about a skipped release that an operator has already rolled back from.
     let is_candidate =
         |release: &&Release| request.to.is_none() && !plan.input.service.is_rejected(&release.id);
     let describe = |Release { id, .. }: &Release| {
@@ -203,7 +208,7 @@ fn skipped(request: &Revert, plan: &RevertPlan<'_>) -> Vec<String> {
 }
 
 /// Names the open rollouts that a new rollback replaces.
-fn dropped(RevertPlan { input, action, .. }: &RevertPlan<'_>) -> Vec<String> {
+fn dropped_warnings(RevertPlan { input, action, .. }: &RevertPlan<'_>) -> Vec<String> {
     let active = input
         .service
         .active()
@@ -230,7 +235,7 @@ fn dropped(RevertPlan { input, action, .. }: &RevertPlan<'_>) -> Vec<String> {
 fn database_effects(RevertPlan { input, action, .. }: &RevertPlan<'_>) -> Vec<String> {
     let (RevertAction::RollBack(to) | RevertAction::Deploy(to)) = action else { return Vec::new() };
     let migration = input.service.will_migrate(to).then(|| format!("bin/migrate of {} will run", to.id));
-    // A push records its own warning.
+    // `Deploy` is a push, which records its own warning about the contract.
     let contract = input
         .service
         .contract_warning(input.name, to, false)
@@ -240,7 +245,9 @@ fn database_effects(RevertPlan { input, action, .. }: &RevertPlan<'_>) -> Vec<St
 
 fn already_undone(input: &RevertInput<'_>) -> Option<String> {
     let push = input.failed_push()?;
-    let (service, failed, current) = (input.name, name(push.target.as_ref()), name(input.current()));
+    let service = input.name;
+    let failed = name(push.target.as_ref());
+    let current = name(input.current());
     Some(format!(
         "already rolled back: {} to {failed} did not complete, and {service} is on {current}. This command goes back \
          one more release. To avoid that in scripts, name the failed release: \
@@ -250,19 +257,22 @@ fn already_undone(input: &RevertInput<'_>) -> Option<String> {
 }
 
 /// The migrations that ran after `target` was first pushed, oldest first.
-fn crossed(service: &Service, target: &Release) -> Vec<v1::CrossedMigration> {
-    let mut firsts: Vec<(&Release, &Rollout)> = Vec::new();
+fn crossed_migrations(service: &Service, target: &Release) -> Vec<v1::CrossedMigration> {
+    let mut first_rollouts: Vec<(&Release, &Rollout)> = Vec::new();
     for rollout in service.rollouts.values() {
-        let is_new = |release: &&Release| firsts.iter().all(|(known, _)| known.id != release.id);
-        firsts.extend(rollout.target.as_ref().filter(is_new).map(|release| (release, &**rollout)));
+        let is_new = |release: &&Release| first_rollouts.iter().all(|(known, _)| known.id != release.id);
+        first_rollouts.extend(rollout.target.as_ref().filter(is_new).map(|release| (release, &**rollout)));
     }
     // If the target predates the retained history, every migration in the history counts.
     let oldest = service.rollouts.values().next().and_then(|oldest| oldest.before.as_ref());
     let predates = oldest.is_some_and(|before| before.id == target.id);
-    let pushed =
-        firsts.iter().position(|(release, first)| release.id == target.id && !first.goes_back() && !predates);
-    let later =
-        firsts.into_iter().skip(pushed.map_or(0, |at| at + 1)).filter(|(release, _)| release.id != target.id);
+    let pushed = first_rollouts
+        .iter()
+        .position(|(release, first)| release.id == target.id && !first.is_rollback() && !predates);
+    let later = first_rollouts
+        .into_iter()
+        .skip(pushed.map_or(0, |at| at + 1))
+        .filter(|(release, _)| release.id != target.id);
     later
         .filter_map(|(release, rollout)| {
             // An earlier push of the release may have been dropped before its migration.
@@ -272,7 +282,7 @@ fn crossed(service: &Service, target: &Release) -> Vec<v1::CrossedMigration> {
                 .map(AsRef::as_ref)
                 .filter(|other| other.target.as_ref().is_some_and(|it| it.id == release.id));
             let rollout =
-                attempts.find(|attempt| attempt.gating.started || 0 < attempt.waves).unwrap_or(rollout);
+                attempts.find(|attempt| attempt.gating.started || attempt.waves > 0).unwrap_or(rollout);
             let mut states = service.migrations.get(&release.id)?.states().map(|(_, state)| state);
             let state =
                 states.find(|state| !matches!(state, MigrationState::Never | MigrationState::NotNeeded))?;

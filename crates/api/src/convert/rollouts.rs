@@ -1,17 +1,18 @@
 //! Converts rollouts and their phases. Committed timer progress is internal to the leader, and is not sent.
 
 use model::{
-    fleet::{Downtime, Halt, Halting, Outcome, Rollout, RolloutKind, RolloutPhase},
+    fleet::{Downtime, Halt, HaltedPhase, Outcome, Rollout, RolloutKind, RolloutPhase},
     system::Reboot,
 };
 
-use super::{enums::ToWire, requests::provenance_to_wire, types::failed};
+use super::{enums::ToWire, requests::provenance_to_wire, types::failure_to_wire};
 use crate::v1;
 
 impl From<Rollout> for v1::Rollout {
     fn from(rollout: Rollout) -> Self {
         let (kind, rollback_of, aborted) = kind_to_wire(rollout.kind);
-        let (phase, changes_secrets) = (phase_to_wire(&rollout), rollout.changes_secrets());
+        let phase = phase_to_wire(&rollout);
+        let changes_secrets = rollout.changes_secrets();
         let Downtime { requested, stopped, irreversible, .. } = rollout.downtime;
         let parts = rollout.parts.into_iter().map(|(host, part)| v1::Part {
             host: host.into(),
@@ -20,7 +21,7 @@ impl From<Rollout> for v1::Rollout {
         });
         let release = rollout.target.as_ref().map(|target| &target.id);
         let failures =
-            rollout.failures.iter().map(|(host, failure)| failed(host, release, failure)).collect();
+            rollout.failures.iter().map(|(host, failure)| failure_to_wire(host, release, failure)).collect();
         Self {
             id: rollout.id.0,
             service: rollout.service.into(),
@@ -59,7 +60,8 @@ impl From<Rollout> for v1::Rollout {
     }
 }
 
-/// The command line of 0.1.0 rejects a whole status if a halt has no `why` that it knows.
+/// Converts a rollout's phase. Newer kinds of halt also get an approximate `why`, because the CLI of 0.1.0 rejects the
+/// whole status if a halt has no `why` that it knows.
 fn phase_to_wire(rollout: &Rollout) -> v1::RolloutPhase {
     use v1::halt::Why;
     let mut phase = v1::RolloutPhase::from(rollout.phase.clone());
@@ -73,7 +75,7 @@ fn phase_to_wire(rollout: &Rollout) -> v1::RolloutPhase {
 
 /// Returns the wire fields `kind`, `rollback_of` and `aborted`.
 pub(super) fn kind_to_wire(kind: RolloutKind) -> (i32, Option<u64>, bool) {
-    let (word, of, aborted) = match kind {
+    let (wire_kind, rollback_of, aborted) = match kind {
         RolloutKind::Push => (v1::RolloutKind::Push, None, false),
         RolloutKind::RollbackOf { rollout, aborted } => {
             (v1::RolloutKind::RollbackOf, Some(rollout.0), aborted)
@@ -81,33 +83,33 @@ pub(super) fn kind_to_wire(kind: RolloutKind) -> (i32, Option<u64>, bool) {
         RolloutKind::Rollback => (v1::RolloutKind::Rollback, None, false),
         RolloutKind::Restart => (v1::RolloutKind::Restart, None, false),
     };
-    (word.into(), of, aborted)
+    (wire_kind.into(), rollback_of, aborted)
 }
 
 impl From<RolloutPhase> for v1::RolloutPhase {
     fn from(phase: RolloutPhase) -> Self {
         use v1::RolloutWord as Word;
-        let word = |word: Word| Self { word: word.into(), ..Self::default() };
+        let tag = |tag: Word| Self { word: tag.into(), ..Self::default() };
         match phase {
-            RolloutPhase::Queued => word(Word::Queued),
-            RolloutPhase::Staging => word(Word::Staging),
-            RolloutPhase::Migrating => word(Word::Migrating),
-            RolloutPhase::Rolling => word(Word::Rolling),
+            RolloutPhase::Queued => tag(Word::Queued),
+            RolloutPhase::Staging => tag(Word::Staging),
+            RolloutPhase::Migrating => tag(Word::Migrating),
+            RolloutPhase::Rolling => tag(Word::Rolling),
             RolloutPhase::RollingBack { by } => {
-                Self { rolling_back_by: Some(by.0), ..word(Word::RollingBack) }
+                Self { rolling_back_by: Some(by.0), ..tag(Word::RollingBack) }
             }
             RolloutPhase::Halted { during, why } => {
                 let during = match during {
-                    Halting::Staging => Word::Staging,
-                    Halting::Migrating => Word::Migrating,
-                    Halting::Rolling => Word::Rolling,
+                    HaltedPhase::Staging => Word::Staging,
+                    HaltedPhase::Migrating => Word::Migrating,
+                    HaltedPhase::Rolling => Word::Rolling,
                 };
-                Self { halted_during: during.into(), halt: Some(why.into()), ..word(Word::Halted) }
+                Self { halted_during: during.into(), halt: Some(why.into()), ..tag(Word::Halted) }
             }
             RolloutPhase::Ended { outcome } => {
                 let exit_code = Some(outcome.exit_code().into());
                 let (outcome, superseded_by) = outcome_to_wire(&outcome);
-                Self { outcome, superseded_by, exit_code, ..word(Word::Ended) }
+                Self { outcome, superseded_by, exit_code, ..tag(Word::Ended) }
             }
         }
     }
@@ -116,7 +118,7 @@ impl From<RolloutPhase> for v1::RolloutPhase {
 /// Returns the wire fields `outcome` and `superseded_by`.
 #[must_use]
 pub fn outcome_to_wire(outcome: &Outcome) -> (i32, Option<u64>) {
-    let word = match outcome {
+    let wire = match outcome {
         Outcome::Completed => v1::Outcome::Completed,
         Outcome::FailedInMigration => v1::Outcome::FailedInMigration,
         Outcome::Failed => v1::Outcome::Failed,
@@ -125,19 +127,19 @@ pub fn outcome_to_wire(outcome: &Outcome) -> (i32, Option<u64>) {
         Outcome::Aborted => v1::Outcome::Aborted,
         Outcome::Superseded { by } => return (v1::Outcome::Superseded.into(), Some(by.0)),
     };
-    (word.into(), None)
+    (wire.into(), None)
 }
 
 impl From<Halt> for v1::Halt {
     fn from(halt: Halt) -> Self {
         use v1::halt::Why;
-        let plain = Self { text: halt.to_string(), ..Self::default() };
+        let base = Self { text: halt.to_string(), ..Self::default() };
         let why = match halt {
             Halt::BackupFailed { host, reason } => {
-                return Self { backup_failed: Some(v1::HostReason { host: host.into(), reason }), ..plain };
+                return Self { backup_failed: Some(v1::HostReason { host: host.into(), reason }), ..base };
             }
-            Halt::Alarm { alarm } => return Self { alarm: Some(alarm), ..plain },
-            Halt::NoWayBack { cause } => return Self { no_way_back: Some(cause), ..plain },
+            Halt::Alarm { alarm } => return Self { alarm: Some(alarm), ..base },
+            Halt::NoRevertPath { cause } => return Self { no_way_back: Some(cause), ..base },
             Halt::NotStaged { hosts } => {
                 let hosts =
                     hosts.into_iter().map(|(host, reason)| v1::HostReason { host: host.into(), reason });
@@ -145,16 +147,16 @@ impl From<Halt> for v1::Halt {
             }
             Halt::MigrationUnknown { host } => Why::MigrationUnknown(host.into()),
             Halt::WrongSystem { host, reason } => {
-                return Self { wrong_system: Some(v1::HostReason { host: host.into(), reason }), ..plain };
+                return Self { wrong_system: Some(v1::HostReason { host: host.into(), reason }), ..base };
             }
             Halt::Trial { host, reason } => {
-                return Self { trial: Some(v1::HostReason { host: host.into(), reason }), ..plain };
+                return Self { trial: Some(v1::HostReason { host: host.into(), reason }), ..base };
             }
             Halt::Failed { host } => Why::Failed(host.into()),
-            Halt::SetBack { host, times, reason } => {
+            Halt::Setback { host, times, reason } => {
                 Why::SetBack(v1::SetBack { host: host.into(), times, reason })
             }
         };
-        Self { why: Some(why), ..plain }
+        Self { why: Some(why), ..base }
     }
 }

@@ -4,19 +4,19 @@ use std::collections::BTreeSet;
 
 use model::{
     ServiceName,
-    fleet::{Act, Availability, Ban, Edits, Fleet, Request, SecretsChange, SecretsGrant},
+    fleet::{Availability, Ban, Edits, Fleet, Mutation, Request, SecretsChange, SecretsGrant},
     secrets::{self, BatchId, MAX_NAMES_BYTES, MAX_SECRETS, MAX_TOTAL_BYTES},
 };
 
 use super::{Invalid, parse_id, parse_operator};
 use crate::v1;
 
-impl TryFrom<v1::ChangeSecretsRequest> for Act {
+impl TryFrom<v1::ChangeSecretsRequest> for Mutation {
     type Error = Invalid;
     fn try_from(wire: v1::ChangeSecretsRequest) -> Result<Self, Invalid> {
         check_names(wire.set.iter().chain(&wire.unset)).map_err(|problem| Invalid::new("names", problem))?;
         let modes = [wire.stage, wire.apply_staged, wire.discard_staged].into_iter().filter(|it| *it).count();
-        if 1 < modes {
+        if modes > 1 {
             return Err(Invalid::new(
                 "stage",
                 "excludes apply_staged and discard_staged, which exclude each other",
@@ -34,12 +34,13 @@ impl TryFrom<v1::ChangeSecretsRequest> for Act {
             apply_staged: wire.apply_staged,
             discard_staged: wire.discard_staged,
         };
-        let (service, by) = (parse_id("service", &wire.service)?, parse_operator(wire.by)?);
-        Ok(Self::Ask { service, by, request: Request::ChangeSecrets(change) })
+        let service = parse_id("service", &wire.service)?;
+        let by = parse_operator(wire.by)?;
+        Ok(Self::Request { service, by, request: Request::ChangeSecrets(change) })
     }
 }
 
-impl TryFrom<v1::GrantSecretsRequest> for Act {
+impl TryFrom<v1::GrantSecretsRequest> for Mutation {
     type Error = Invalid;
     fn try_from(wire: v1::GrantSecretsRequest) -> Result<Self, Invalid> {
         if wire.hosts.is_empty() && !wire.future_hosts {
@@ -47,17 +48,18 @@ impl TryFrom<v1::GrantSecretsRequest> for Act {
         }
         let hosts = wire.hosts.iter().map(|host| parse_id("hosts", host)).collect::<Result<_, _>>()?;
         let grant = SecretsGrant { hosts, future_hosts: wire.future_hosts, revoke: wire.revoke };
-        let (service, by) = (parse_id("service", &wire.service)?, parse_operator(wire.by)?);
-        Ok(Self::Ask { service, by, request: Request::GrantSecrets(grant) })
+        let service = parse_id("service", &wire.service)?;
+        let by = parse_operator(wire.by)?;
+        Ok(Self::Request { service, by, request: Request::GrantSecrets(grant) })
     }
 }
 
 fn check_names<'a>(names: impl Iterator<Item = &'a String> + Clone) -> Result<(), String> {
     names.clone().try_for_each(|name| secrets::check_name(name))?;
-    if MAX_SECRETS < names.clone().count() {
+    if names.clone().count() > MAX_SECRETS {
         return Err(format!("a service can have at most {MAX_SECRETS} secrets"));
     }
-    if MAX_NAMES_BYTES < names.map(String::len).sum() {
+    if names.map(String::len).sum::<usize>() > MAX_NAMES_BYTES {
         return Err(format!("the names of one change can have at most {MAX_NAMES_BYTES} bytes in all"));
     }
     Ok(())
@@ -73,13 +75,13 @@ pub fn check_secret_values(values: &[v1::SecretValue]) -> Result<(), String> {
         batch.parse::<BatchId>().map_err(|error| format!("a batch {}", error.problem))?;
         secrets::check_value(name, value)?;
     }
-    if MAX_TOTAL_BYTES < values.iter().map(|it| it.value.len()).sum() {
+    if values.iter().map(|it| it.value.len()).sum::<usize>() > MAX_TOTAL_BYTES {
         return Err(format!("the values of a service can have at most {} KiB in all", MAX_TOTAL_BYTES >> 10));
     }
     Ok(())
 }
 
-/// The names and grants of a service. `None` if the fleet has no such service.
+/// The names of a service's secrets, and the hosts that are granted them. `None` if the fleet has no such service.
 #[must_use]
 pub fn service_secrets(fleet: &Fleet, name: &ServiceName) -> Option<v1::ServiceSecrets> {
     let service = fleet.services.get(name)?;
@@ -101,15 +103,15 @@ pub fn service_secrets(fleet: &Fleet, name: &ServiceName) -> Option<v1::ServiceS
         }));
     }
     listed.sort_by(|one, other| one.name.cmp(&other.name));
-    let hosts = fleet.declaring(name).map(|(host, here)| v1::SecretHost {
+    let hosts = fleet.hosts_declaring(name).map(|(host, host_service)| v1::SecretHost {
         host: host.to_string(),
         address: fleet.hosts.get(host).map(|record| record.address.to_string()).unwrap_or_default(),
         granted: secrets.is_granted(host) && !fleet.keyring.bans.contains_key(&Ban::Host(host.clone())),
-        complete: secrets.is_complete_on(host, here),
-        silent: here.availability == Availability::Unknown,
-        excluded: here.excluded.is_some(),
-        runs_with_secrets: here.current.as_ref().is_some_and(|release| release.secrets.is_some()),
-        trouble: here.secrets.trouble.clone(),
+        complete: secrets.is_complete_on(host, host_service),
+        silent: host_service.availability == Availability::Unknown,
+        excluded: host_service.excluded.is_some(),
+        runs_with_secrets: host_service.current.as_ref().is_some_and(|release| release.secrets.is_some()),
+        trouble: host_service.secrets.fetch_error.clone(),
     });
     Some(v1::ServiceSecrets {
         service: name.to_string(),
@@ -121,12 +123,14 @@ pub fn service_secrets(fleet: &Fleet, name: &ServiceName) -> Option<v1::ServiceS
     })
 }
 
-/// Names the hosts that lack a grant, or run with secrets that a recovery has lost.
+/// Notices about hosts that have not been granted a service's secrets, or that run with newer secrets than a recovered
+/// cluster knows.
 #[must_use]
 pub fn secret_notices(fleet: &Fleet) -> Vec<v1::Notice> {
     let mut notices = Vec::new();
     for (name, service) in &fleet.services {
-        let (secrets, hosts) = (&service.secrets, || fleet.declaring(name));
+        let secrets = &service.secrets;
+        let hosts = || fleet.hosts_declaring(name);
         let waiting = hosts().filter(|(host, _)| secrets.is_used() && !secrets.is_granted(host));
         let waiting: Vec<String> = waiting.map(|(host, _)| host.to_string()).collect();
         let host = if let [only] = &waiting[..] { only.clone() } else { "HOST".to_owned() };
@@ -136,8 +140,9 @@ pub fn secret_notices(fleet: &Fleet) -> Vec<v1::Notice> {
                 "waits for a grant of the secrets of {name}. If you trust it: `deployinator secrets grant {host} --service {name}`"
             ),
         });
-        let ahead = hosts().filter(|(_, here)| {
-            secrets.is_outdated() && here.current.as_ref().is_some_and(|it| secrets.current < it.secrets)
+        let ahead = hosts().filter(|(_, host_service)| {
+            secrets.is_outdated()
+                && host_service.current.as_ref().is_some_and(|it| secrets.current < it.secrets)
         });
         notices.push(v1::Notice {
             hosts: ahead.map(|(host, _)| host.to_string()).collect(),

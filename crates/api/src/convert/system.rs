@@ -2,13 +2,13 @@
 
 use model::{
     ReleaseId,
-    fleet::{Event, EventKind, PhaseKind, RolloutKind, Settled},
+    fleet::{ChangeOutcome, Event, EventKind, PhaseKind, RolloutKind},
 };
 
 use crate::v1::HostPhase;
 
 impl HostPhase {
-    /// The name of this phase in a system change, if it has its own.
+    /// The name of this phase in a system change, if it differs from the name used for services.
     #[must_use]
     pub fn system_label(self) -> Option<&'static str> {
         match self {
@@ -23,7 +23,7 @@ fn label(phase: PhaseKind) -> &'static str {
     HostPhase::from(phase).system_label().unwrap_or(phase.label())
 }
 
-pub(super) fn sentence(event: &Event) -> Option<String> {
+pub(super) fn event_text(event: &Event) -> Option<String> {
     event.service.as_ref().filter(|service| service.is_system())?;
     let reworded = |from, to| event.kind.to_string().replacen(from, to, 1);
     Some(match &event.kind {
@@ -31,7 +31,7 @@ pub(super) fn sentence(event: &Event) -> Option<String> {
             reworded("restart of no release", "reboot")
         }
         EventKind::RolloutBegan { release: None, .. } => reworded("no release", "the original system"),
-        EventKind::HostMoved { from, to, reason } => {
+        EventKind::HostPhaseChanged { from, to, reason } => {
             let reason = reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
             format!("{} → {}{reason}", label(*from), label(*to))
         }
@@ -42,12 +42,12 @@ pub(super) fn sentence(event: &Event) -> Option<String> {
         EventKind::HostSettled { release, end } => {
             let release = release.as_ref().map_or("its original system", ReleaseId::as_str);
             match end {
-                Settled::Changed => format!("done, running {release}"),
-                Settled::Reverted => format!("rolled back to {release}"),
-                Settled::Abandoned { reason } => {
+                ChangeOutcome::Changed => format!("done, running {release}"),
+                ChangeOutcome::Reverted => format!("rolled back to {release}"),
+                ChangeOutcome::Abandoned { reason } => {
                     format!("change abandoned, still running {release}: {reason}")
                 }
-                Settled::Parked => return None,
+                ChangeOutcome::Parked => return None,
             }
         }
         _ => return None,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use model::{
     Policy, Release, Schema,
-    fleet::{Act, PhaseKind, Verdict},
+    fleet::{Mutation, PhaseKind, Verdict},
     policy::{ContractAfter, MigratePer, OnFailure},
 };
 
@@ -18,7 +18,7 @@ fn oversized_value_error_names_field() {
     let by = |name: &str, reason: &str| {
         Some(v1::Operator { name: name.into(), reason: reason.into(), caller: None })
     };
-    let from = |run: &str| Some(v1::Provenance { ci_run: run.into(), ..Default::default() });
+    let provenance = |run: &str| Some(v1::Provenance { ci_run: run.into(), ..Default::default() });
     let policy = |policy| v1::PushRequest { policy: Some(policy), ..push() };
     let year_ms = Some(365 * 24 * 3_600_000);
     for (wire, expected) in [
@@ -30,10 +30,10 @@ fn oversized_value_error_names_field() {
         (v1::PushRequest { by: by(&long, ""), ..push() }, "by.name: must be at most 256 bytes long"),
         (v1::PushRequest { by: by("", &long), ..push() }, "by.reason: must be at most 2048 bytes long"),
         (
-            v1::PushRequest { provenance: from(&long), ..push() },
+            v1::PushRequest { provenance: provenance(&long), ..push() },
             "provenance.ci_run: must be at most 512 bytes long",
         ),
-        (v1::PushRequest { provenance: from("a\nb"), ..push() }, "provenance.ci_run: must be one line"),
+        (v1::PushRequest { provenance: provenance("a\nb"), ..push() }, "provenance.ci_run: must be one line"),
         (
             policy(v1::Policy { max_unavailable: Some(u32::MAX), ..Default::default() }),
             "policy.max_unavailable: ",
@@ -65,7 +65,7 @@ fn oversized_value_error_names_field() {
     let largest = v1::PushRequest {
         source: format!("/{}", "x".repeat(4095)),
         by: by(&"n".repeat(256), &"r".repeat(2048)),
-        provenance: from(&"c".repeat(512)),
+        provenance: provenance(&"c".repeat(512)),
         ..push()
     };
     assert!(Push::try_from(largest).is_ok());
@@ -104,7 +104,7 @@ fn missing_policy_fields_use_defaults() {
 #[test]
 fn enum_names_match_between_wire_and_model() {
     for phase in PhaseKind::ALL {
-        assert_eq!(crate::word::<v1::HostPhase>(phase.to_wire()), phase.word());
+        assert_eq!(crate::enum_label::<v1::HostPhase>(phase.to_wire()), phase.as_str());
     }
     assert_eq!(Verdict::from_wire("verdict", Verdict::Retry.to_wire()), Ok(Verdict::Retry));
     assert!(Verdict::from_wire("verdict", 0).unwrap_err().to_string().contains("is required"));
@@ -134,7 +134,7 @@ fn a_release_keeps_its_schema_on_the_wire() {
 #[test]
 fn a_missing_generation_does_not_set_the_floor_to_zero() {
     let request = v1::SetSchemaRequest { service: "web".into(), ..Default::default() };
-    assert_eq!(Act::try_from(crate::Operation::SetSchema(request)).unwrap_err().field, "generation");
+    assert_eq!(Mutation::try_from(crate::Operation::SetSchema(request)).unwrap_err().field, "generation");
 }
 
 #[test]
@@ -169,14 +169,14 @@ fn gates_and_alarms_round_trip_and_are_validated() {
         ..Policy::default().into()
     };
     assert_eq!(Policy::try_from(wire.clone()).map(v1::Policy::from), Ok(wire.clone()));
-    let refused = |edit: fn(&mut v1::Policy)| {
+    let invalid_field = |edit: fn(&mut v1::Policy)| {
         let mut wire = wire.clone();
         edit(&mut wire);
         Policy::try_from(wire).unwrap_err().field
     };
-    assert_eq!(refused(|it| it.gates[0].at = 9), "gates[0].at");
-    assert_eq!(refused(|it| it.alarms[0].query = None), "alarms[0].source");
-    assert_eq!(refused(|it| it.alarms[1].url = Some("u".into())), "alarms[1].source");
-    assert_eq!(refused(|it| it.alarms[2].name = "g".into()), "alarm.g");
-    assert_eq!(refused(|it| it.wave_percent = Some(0)), "wave");
+    assert_eq!(invalid_field(|it| it.gates[0].at = 9), "gates[0].at");
+    assert_eq!(invalid_field(|it| it.alarms[0].query = None), "alarms[0].source");
+    assert_eq!(invalid_field(|it| it.alarms[1].url = Some("u".into())), "alarms[1].source");
+    assert_eq!(invalid_field(|it| it.alarms[2].name = "g".into()), "alarm.g");
+    assert_eq!(invalid_field(|it| it.wave_percent = Some(0)), "wave");
 }

@@ -3,21 +3,21 @@
 use model::{
     Fence, HostId, Incarnation, Release, ReleaseId, Revision, Schema,
     fleet::{Failure, MigrationState, Operator},
-    planner::{TimedHold, Why},
+    planner::{HoldReason, TimedHold},
 };
 
 use super::{
     Invalid,
     enums::ToWire,
     millis, parse_id,
-    remedies::{advised, remedies},
+    remedies::{remedies, render_advice},
 };
 use crate::v1;
 
 impl From<Operator> for v1::Operator {
     fn from(operator: Operator) -> Self {
         let caller =
-            operator.caller.map(|caller| v1::Caller { known_by: caller.known_by, name: caller.name });
+            operator.caller.map(|caller| v1::Caller { known_by: caller.auth_method, name: caller.name });
         Self { name: operator.name, reason: operator.reason, caller }
     }
 }
@@ -72,7 +72,7 @@ impl From<v1::Fence> for Fence {
 
 /// Converts a release's failure on a host to the wire type.
 #[must_use]
-pub fn failed(host: &HostId, release: Option<&ReleaseId>, failure: &Failure) -> v1::HostFailure {
+pub fn failure_to_wire(host: &HostId, release: Option<&ReleaseId>, failure: &Failure) -> v1::HostFailure {
     v1::HostFailure {
         host: host.to_string(),
         phase: failure.phase.to_wire(),
@@ -86,19 +86,19 @@ pub fn failed(host: &HostId, release: Option<&ReleaseId>, failure: &Failure) -> 
 impl From<MigrationState> for v1::MigrationState {
     fn from(state: MigrationState) -> Self {
         use v1::MigrationWord as Word;
-        let word = |word: Word| Self { word: word.into(), ..Self::default() };
+        let tag = |tag: Word| Self { word: tag.into(), ..Self::default() };
         match state {
-            MigrationState::Never => word(Word::Never),
-            MigrationState::NotNeeded => word(Word::NotNeeded),
+            MigrationState::Never => tag(Word::Never),
+            MigrationState::NotNeeded => tag(Word::NotNeeded),
             MigrationState::Running { host, started } => {
-                Self { host: Some(host.into()), started, ..word(Word::Running) }
+                Self { host: Some(host.into()), started, ..tag(Word::Running) }
             }
-            MigrationState::Succeeded => word(Word::Succeeded),
+            MigrationState::Succeeded => tag(Word::Succeeded),
             MigrationState::Failed { reason, tail } => {
-                Self { reason, tail: tail.to_string(), ..word(Word::Failed) }
+                Self { reason, tail: tail.to_string(), ..tag(Word::Failed) }
             }
             MigrationState::Unknown { host, reason, tail } => {
-                Self { host: Some(host.into()), reason, tail: tail.to_string(), ..word(Word::Unknown) }
+                Self { host: Some(host.into()), reason, tail: tail.to_string(), ..tag(Word::Unknown) }
             }
         }
     }
@@ -106,20 +106,21 @@ impl From<MigrationState> for v1::MigrationState {
 
 impl From<&TimedHold> for v1::Hold {
     fn from(TimedHold { hold, lasted, ends_in }: &TimedHold) -> Self {
-        let (name, ends) = (hold.why.name().to_owned(), hold.ends_when());
+        let name = hold.why.name().to_owned();
+        let advice = hold.ends_when();
         Self {
             runbook: name.clone(),
             name,
             text: hold.why.to_string(),
-            ends_when: advised(&ends),
-            remedies: remedies(&ends, &hold.service),
+            ends_when: render_advice(&advice),
+            remedies: remedies(&advice, &hold.service),
             needs_person: Some(hold.needs_person),
             lasted_ms: millis(*lasted),
             ends_in_ms: ends_in.map(millis),
             host: hold.why.host().map(ToString::to_string),
             rollout: hold.rollout.map(|rollout| rollout.0),
-            behind: hold.behind().map(ToString::to_string),
-            gate: if let Why::Gate { wait } = &hold.why { Some(wait.gate().to_owned()) } else { None },
+            behind: hold.blocking_service().map(ToString::to_string),
+            gate: if let HoldReason::Gate { wait } = &hold.why { Some(wait.gate().to_owned()) } else { None },
         }
     }
 }

@@ -22,7 +22,7 @@ pub use script::{OperatorRequest, Script, StreamStep};
 pub struct FakeAgent {
     address: Address,
     script: Arc<Mutex<Script>>,
-    serving: JoinHandle<()>,
+    server_task: JoinHandle<()>,
 }
 
 impl FakeAgent {
@@ -32,15 +32,15 @@ impl FakeAgent {
     /// Panics if no loopback port is free.
     pub async fn start(script: Script) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port on loopback");
-        let address = listener.local_addr().expect("an address of its own").to_string();
+        let address = listener.local_addr().expect("the listener should have an address").to_string();
         let script = Arc::new(Mutex::new(script));
         let server = tonic::transport::Server::builder()
             .add_service(crate::server(ScriptedService(Arc::clone(&script))));
-        let serving = tokio::spawn(async move {
+        let server_task = tokio::spawn(async move {
             // Runs until aborted. A server error surfaces in the client under test.
             let _ = server.serve_with_incoming(TcpListenerStream::new(listener)).await;
         });
-        Self { address: address.parse().expect("an address"), script, serving }
+        Self { address: address.parse().expect("the listener's address should parse"), script, server_task }
     }
 
     #[must_use]
@@ -56,7 +56,7 @@ impl FakeAgent {
 
 impl Drop for FakeAgent {
     fn drop(&mut self) {
-        self.serving.abort();
+        self.server_task.abort();
     }
 }
 
@@ -73,18 +73,18 @@ impl ScriptedService {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn pushed(&self) -> Result<Response<v1::PushResponse>, Status> {
+    fn push_response(&self) -> Result<Response<v1::PushResponse>, Status> {
         let response = self.script().push.clone().unwrap_or_else(|| Err(unscripted()));
         response.map(Response::new)
     }
 
     async fn serve(&self, request: Request<Operation>) -> Result<Response<v1::OperateResponse>, Status> {
-        self.operated(OperatorRequest::Operation(request.into_inner()))
+        self.record_operation(OperatorRequest::Operation(request.into_inner()))
     }
 
-    fn operated(&self, received: OperatorRequest) -> Result<Response<v1::OperateResponse>, Status> {
+    fn record_operation(&self, received: OperatorRequest) -> Result<Response<v1::OperateResponse>, Status> {
         let mut script = self.script();
-        script.operated.push(received);
+        script.operator_requests.push(received);
         match &script.refusal {
             Some(refusal) => Err(refusal.clone()),
             None => Ok(Response::new(v1::OperateResponse { revision: 43, run: "h1.mail-1".into() })),
@@ -92,20 +92,20 @@ impl ScriptedService {
     }
 }
 
-fn play<T, M>(
-    plays: Option<Vec<StreamStep<T>>>,
+fn scripted_stream<T, M>(
+    steps: Option<Vec<StreamStep<T>>>,
     message_of: impl Fn(Option<T>) -> M + Copy + Send + 'static,
 ) -> Result<Response<Messages<M>>, Status>
 where
     T: Send + 'static,
     M: Send + 'static,
 {
-    let plays = plays.ok_or_else(unscripted)?;
-    let stays = matches!(plays.last(), Some(StreamStep::KeepOpen));
-    let message = move |play| async move {
-        match play {
+    let steps = steps.ok_or_else(unscripted)?;
+    let keep_open = matches!(steps.last(), Some(StreamStep::KeepOpen));
+    let message = move |step| async move {
+        match step {
             StreamStep::Send(item) => Some(Ok(message_of(Some(item)))),
-            StreamStep::Newer => Some(Ok(message_of(None))),
+            StreamStep::SendUnknown => Some(Ok(message_of(None))),
             StreamStep::Fail(status) => {
                 Some(Err(status.unwrap_or_else(|| Status::unavailable("the agent is gone"))))
             }
@@ -116,8 +116,8 @@ where
             StreamStep::KeepOpen => None,
         }
     };
-    let messages = tokio_stream::iter(plays).then(message).filter_map(|message| message);
-    if stays {
+    let messages = tokio_stream::iter(steps).then(message).filter_map(|message| message);
+    if keep_open {
         return Ok(Response::new(Box::pin(messages.chain(tokio_stream::pending()))));
     }
     Ok(Response::new(Box::pin(messages)))
@@ -133,7 +133,7 @@ impl v1::deployinator_server::Deployinator for ScriptedService {
 
     async fn push(&self, request: Request<v1::PushRequest>) -> RpcResult<v1::PushResponse> {
         self.script().pushed.push(request.into_inner());
-        self.pushed()
+        self.push_response()
     }
 
     async fn fetch(&self, _: Request<v1::FetchRequest>) -> RpcResult<v1::FetchResponse> {
@@ -192,7 +192,7 @@ impl v1::deployinator_server::Deployinator for ScriptedService {
 
     async fn rollback(&self, request: Request<v1::RollbackRequest>) -> RpcResult<v1::PushResponse> {
         self.script().rolled_back.push(request.into_inner());
-        self.pushed()
+        self.push_response()
     }
 
     async fn rollback_and_quarantine(
@@ -200,19 +200,19 @@ impl v1::deployinator_server::Deployinator for ScriptedService {
         request: Request<v1::RollbackRequest>,
     ) -> RpcResult<v1::PushResponse> {
         self.script().rolled_back_and_quarantined.push(request.into_inner());
-        self.pushed()
+        self.push_response()
     }
 
     async fn watch(&self, request: Request<v1::WatchRequest>) -> RpcResult<Self::WatchStream> {
-        let (plays, silent, refusal) = {
+        let (steps, silent, refusal) = {
             let mut script = self.script();
-            script.watched.push(request.into_inner());
-            (script.watches.pop_front(), script.silent, script.no_watch.clone())
+            script.watch_requests.push(request.into_inner());
+            (script.watches.pop_front(), script.silent, script.watch_error.clone())
         };
-        match (plays, refusal) {
+        match (steps, refusal) {
             (None, _) if silent => std::future::pending().await,
             (None, Some(refusal)) => Err(refusal),
-            (plays, _) => play(plays, |item| v1::WatchResponse { item }),
+            (steps, _) => scripted_stream(steps, |item| v1::WatchResponse { item }),
         }
     }
 
@@ -231,21 +231,21 @@ impl v1::deployinator_server::Deployinator for ScriptedService {
     }
 
     async fn events(&self, request: Request<v1::EventsRequest>) -> RpcResult<Self::EventsStream> {
-        let plays = {
+        let steps = {
             let mut script = self.script();
-            script.followed.push(request.into_inner());
+            script.events_requests.push(request.into_inner());
             script.events.pop_front()
         };
-        play(plays, |item| v1::EventsResponse { item })
+        scripted_stream(steps, |item| v1::EventsResponse { item })
     }
 
     async fn logs(&self, request: Request<v1::LogsRequest>) -> RpcResult<Self::LogsStream> {
-        let plays = {
+        let steps = {
             let mut script = self.script();
-            script.read.push(request.into_inner());
+            script.logs_requests.push(request.into_inner());
             script.logs.pop_front()
         };
-        play(plays, |item| v1::LogsResponse { item })
+        scripted_stream(steps, |item| v1::LogsResponse { item })
     }
 
     type RunStream = Messages<v1::RunResponse>;
@@ -260,7 +260,7 @@ impl v1::deployinator_server::Deployinator for ScriptedService {
     }
 
     async fn read_run(&self, _: Request<v1::ReadRunRequest>) -> RpcResult<Self::ReadRunStream> {
-        play(self.script().run_output.take(), |item| v1::RunResponse { item })
+        scripted_stream(self.script().run_output.take(), |item| v1::RunResponse { item })
     }
 
     async fn stop_run(&self, _: Request<v1::StopRunRequest>) -> RpcResult<v1::RunStatus> {
@@ -268,17 +268,17 @@ impl v1::deployinator_server::Deployinator for ScriptedService {
     }
 
     async fn restart(&self, request: Request<v1::RestartRequest>) -> RpcResult<v1::PushResponse> {
-        self.script().operated.push(OperatorRequest::Restart(request.into_inner()));
-        self.pushed()
+        self.script().operator_requests.push(OperatorRequest::Restart(request.into_inner()));
+        self.push_response()
     }
 
     async fn reboot(&self, request: Request<v1::RebootRequest>) -> RpcResult<v1::PushResponse> {
-        self.script().operated.push(OperatorRequest::Reboot(request.into_inner()));
-        self.pushed()
+        self.script().operator_requests.push(OperatorRequest::Reboot(request.into_inner()));
+        self.push_response()
     }
 
     async fn witness(&self, request: Request<v1::WitnessRequest>) -> RpcResult<v1::WitnessResponse> {
-        self.operated(OperatorRequest::Witness(request.get_ref().clone(), request.remote_addr()))?;
+        self.record_operation(OperatorRequest::Witness(request.get_ref().clone(), request.remote_addr()))?;
         Ok(Response::new(v1::WitnessResponse { nonce: "nonce".into() }))
     }
 
@@ -286,7 +286,7 @@ impl v1::deployinator_server::Deployinator for ScriptedService {
         &self,
         request: Request<v1::ClusterBootstrapRequest>,
     ) -> RpcResult<v1::ClusterBootstrapResponse> {
-        self.operated(OperatorRequest::Bootstrap(request.into_inner()))?;
+        self.record_operation(OperatorRequest::Bootstrap(request.into_inner()))?;
         Ok(Response::new(v1::ClusterBootstrapResponse {}))
     }
 
@@ -296,8 +296,8 @@ impl v1::deployinator_server::Deployinator for ScriptedService {
         &self,
         _: Request<v1::ClusterBackupRequest>,
     ) -> RpcResult<Self::ClusterBackupStream> {
-        let (about, file) = self.script().backup.clone().ok_or_else(unscripted)?;
-        let items = [Item::About(about), Item::Content(file)];
+        let (metadata, file) = self.script().backup.clone().ok_or_else(unscripted)?;
+        let items = [Item::About(metadata), Item::Content(file)];
         let items = items.map(|item| Ok(v1::ClusterBackupResponse { item: Some(item) }));
         Ok(Response::new(Box::pin(tokio_stream::iter(items))))
     }
@@ -306,13 +306,14 @@ impl v1::deployinator_server::Deployinator for ScriptedService {
         &self,
         request: Request<Streaming<v1::ClusterRecoverRequest>>,
     ) -> RpcResult<v1::ClusterRecoverResponse> {
-        let (mut parts, mut received) = (request.into_inner(), Vec::new());
+        let mut parts = request.into_inner();
+        let mut received = Vec::new();
         while let Some(part) = parts.message().await? {
             received.push(part);
         }
         let dry_run = received.first().is_some_and(|first| first.dry_run);
         let mut script = self.script();
-        script.operated.push(OperatorRequest::Recover(received));
+        script.operator_requests.push(OperatorRequest::Recover(received));
         let mut response = script.recovery.clone().unwrap_or_else(|| Err(unscripted()))?;
         if dry_run {
             response.cluster.clear();

@@ -15,7 +15,7 @@ pub enum StreamStep<T> {
     /// Sends a message.
     Send(T),
     /// Sends a message of a kind that only newer agents know.
-    Newer,
+    SendUnknown,
     /// Fails the stream with this status, or as if the agent had crashed.
     Fail(Option<Status>),
     /// Sends nothing for this long.
@@ -47,7 +47,7 @@ pub struct Script {
     /// The steps of successive `Watch` calls.
     pub watches: VecDeque<Vec<StreamStep<watch_response::Item>>>,
     /// The error for `Watch` calls once `watches` is empty. Defaults to `UNAVAILABLE`.
-    pub no_watch: Option<Status>,
+    pub watch_error: Option<Status>,
     /// The steps of successive `Events` calls.
     pub events: VecDeque<Vec<StreamStep<events_response::Item>>>,
     /// The steps of successive `Logs` calls.
@@ -63,13 +63,13 @@ pub struct Script {
     /// The received `RollbackAndQuarantine` requests.
     pub rolled_back_and_quarantined: Vec<v1::RollbackRequest>,
     /// The received `Watch` requests.
-    pub watched: Vec<v1::WatchRequest>,
+    pub watch_requests: Vec<v1::WatchRequest>,
     /// The received `Events` requests.
-    pub followed: Vec<v1::EventsRequest>,
+    pub events_requests: Vec<v1::EventsRequest>,
     /// The received `Logs` requests.
-    pub read: Vec<v1::LogsRequest>,
+    pub logs_requests: Vec<v1::LogsRequest>,
     /// The other received operator requests, in order.
-    pub operated: Vec<OperatorRequest>,
+    pub operator_requests: Vec<OperatorRequest>,
 }
 
 /// A recorded operator request.

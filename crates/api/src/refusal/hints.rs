@@ -5,11 +5,11 @@ use model::{
     fleet::{Obstacle, Refusal, Rejection},
 };
 
-use crate::{advised, convert::set_schema};
+use crate::{convert::set_schema, render_advice};
 
 /// The suggested next step for a refusal.
-pub(super) fn next(refusal: &Refusal, service: Option<&ServiceName>) -> Option<String> {
-    let of = service.map_or("SERVICE", ServiceName::as_str);
+pub(super) fn next_step(refusal: &Refusal, service: Option<&ServiceName>) -> Option<String> {
+    let service_name = service.map_or("SERVICE", ServiceName::as_str);
     Some(match refusal {
         Refusal::UnknownService { .. } => {
             "declare it in the configuration of a host, or correct the name".into()
@@ -20,36 +20,39 @@ pub(super) fn next(refusal: &Refusal, service: Option<&ServiceName>) -> Option<S
              differ: `deployinator status`"
                 .into()
         }
-        Refusal::Rejected(rejection) => return after_rejection(rejection, of),
+        Refusal::Rejected(rejection) => return rejection_hint(rejection, service_name),
         Refusal::NoRollout => {
-            format!("list past rollouts: `deployinator history --service {of}`")
+            format!("list past rollouts: `deployinator history --service {service_name}`")
         }
         Refusal::Quarantined { release, .. } => format!(
             "push another release, or allow this one again: \
-             `deployinator quarantine release {release} --service {of} --reason WHY`"
+             `deployinator quarantine release {release} --service {service_name} --reason WHY`"
         ),
         Refusal::BelowFloor { floor, restore: Some(restore), .. } if let Some(service) = service => {
-            format!("push a fix of schema version {floor} or later; or {}", advised(&restore.advice(service)))
+            format!(
+                "push a fix of schema version {floor} or later; or {}",
+                render_advice(&restore.advice(service))
+            )
         }
         Refusal::BelowFloor { generation, floor, backup, .. } => {
             let from = backup.as_ref().map(|name| format!(" from the backup {name}")).unwrap_or_default();
-            let command = format!("deployinator {} --reason WHY", set_schema(*generation, of));
+            let command = format!("deployinator {} --reason WHY", set_schema(*generation, service_name));
             format!(
                 "push a fix of schema version {floor} or later; or stop every service on the database, restore the database{from}, and then run: `{command}`"
             )
         }
-        Refusal::NotTolerated { service: old, .. } => not_tolerated(old, of),
+        Refusal::NotTolerated { service: old, .. } => not_tolerated_hint(old, service_name),
         Refusal::NothingBefore => "push the release that you want".into(),
         Refusal::Busy { rollout, .. } => {
             format!(
-                "wait for it: `deployinator watch {rollout} --service {of}`; or, unless it is migrating with downtime, abort it: \
-                 `deployinator abort {of}`"
+                "wait for it: `deployinator watch {rollout} --service {service_name}`; or, unless it is migrating with downtime, abort it: \
+                 `deployinator abort {service_name}`"
             )
         }
         Refusal::Outdated { .. } => {
             format!(
-                "the state has changed; check it before you retry: `deployinator status {of}` and \
-                 `deployinator locks list --service {of}`"
+                "the state has changed; check it before you retry: `deployinator status {service_name}` and \
+                 `deployinator locks list --service {service_name}`"
             )
         }
         Refusal::Stopped { service, .. } => format!(
@@ -62,7 +65,8 @@ pub(super) fn next(refusal: &Refusal, service: Option<&ServiceName>) -> Option<S
         Refusal::Terminated { .. } => {
             "start its agent with an empty state directory to join as a new host".into()
         }
-        Refusal::GivesWay { .. } => {
+        // This cluster is being replaced by a recovered one.
+        Refusal::BeingReplaced { .. } => {
             "retry when the cluster is rebuilt; if the recovery was interrupted, repeat it: \
              `deployinator cluster recover --from FILE --lost HOST --reason WHY`"
                 .into()
@@ -76,28 +80,28 @@ pub(super) fn next(refusal: &Refusal, service: Option<&ServiceName>) -> Option<S
     })
 }
 
-fn after_rejection(rejection: &Rejection, of: &str) -> Option<String> {
+fn rejection_hint(rejection: &Rejection, service_name: &str) -> Option<String> {
     let separately = |services: &[ServiceName]| {
         let commands: Vec<_> =
             services.iter().map(|name| format!("`deployinator rollback {name}`")).collect();
         format!("roll back each service: {}", commands.join(" and "))
     };
-    let with_target = format!("`deployinator rollback {of} --to RELEASE`");
+    let with_target = format!("`deployinator rollback {service_name} --to RELEASE`");
     Some(match rejection {
         Rejection::RollingBack { rollout } => format!(
-            "wait for it: `deployinator watch {rollout} --service {of}`. If it is paused: `deployinator resume --service {of}`. If it has halted, push a fix, or choose another target: {with_target}"
+            "wait for it: `deployinator watch {rollout} --service {service_name}`. If it is paused: `deployinator resume --service {service_name}`. If it has halted, push a fix, or choose another target: {with_target}"
         ),
         Rejection::Blocked(Obstacle::ContractDue { service, release, generation }) => format!(
             "first deploy a release of schema version {generation} to {service}, such as a fix of {release}, or restart the service if it runs one: `deployinator restart {service}`. Either schedules the contract"
         ),
         Rejection::ContractSkipped { generation } => format!(
-            "let the rollout of schema version {generation} complete. If it has, and a restore has undone its contract, schedule that again: `deployinator restart {of}`"
+            "let the rollout of schema version {generation} complete. If it has, and a restore has undone its contract, schedule that again: `deployinator restart {service_name}`"
         ),
         Rejection::Blocked(Obstacle::Restored { .. }) => format!(
-            "push a release with bin/migrate, or see which earlier release fits: `deployinator status {of}`"
+            "push a release with bin/migrate, or see which earlier release fits: `deployinator status {service_name}`"
         ),
         Rejection::OtherApplication { service, owner, application } => {
-            second_application(service, owner.as_str(), application.as_str())
+            second_application_hint(service, owner.as_str(), application.as_str())
         }
         Rejection::UnknownBackup { service, .. } => {
             format!("list the backups: `deployinator schema show {service}`")
@@ -111,12 +115,12 @@ fn after_rejection(rejection: &Rejection, of: &str) -> Option<String> {
         Rejection::AllRolledBack { .. } => format!("name a target: {with_target}"),
         Rejection::ReleaseQueued { .. } => format!("replace it: {with_target}"),
         Rejection::RollingBackTo { .. } => format!("wait for it to finish, or name a target: {with_target}"),
-        Rejection::ReplacementStalled { .. } => format!("see why: `deployinator status {of}`"),
+        Rejection::ReplacementStalled { .. } => format!("see why: `deployinator status {service_name}`"),
         Rejection::UnknownRelease { service, .. } => {
             format!("list past releases: `deployinator history {service}`")
         }
         Rejection::AmbiguousQuarantine(_) => format!(
-            "name the bad release: `deployinator rollback {of} --from RELEASE --quarantine --reason WHY`"
+            "name the bad release: `deployinator rollback {service_name} --from RELEASE --quarantine --reason WHY`"
         ),
         Rejection::RollbackNeedsDowntime { .. } => {
             "choose another release with --to, or push this one".into()
@@ -128,13 +132,13 @@ fn after_rejection(rejection: &Rejection, of: &str) -> Option<String> {
         Rejection::OperatorRequired { .. } => {
             "nothing was changed; ask an operator, or check your role: `deployinator whoami`".into()
         }
-        other => return after_secrets(other, of),
+        other => return other_rejection_hint(other, service_name),
     })
 }
 
-/// The ways out when `application` names a service of `owner`.
+/// The suggested next step when `application` names a service that belongs to `owner`.
 #[must_use]
-pub fn second_application(service: &ServiceName, owner: &str, application: &str) -> String {
+pub fn second_application_hint(service: &ServiceName, owner: &str, application: &str) -> String {
     format!(
         "to run {application} beside {owner}, give it its own port and service in deployinator.toml, such as \
          [service.{application}-{service}], and add that to a host: `deployinator setup HOST --service {application}-{service}`. \
@@ -142,14 +146,14 @@ pub fn second_application(service: &ServiceName, owner: &str, application: &str)
     )
 }
 
-fn after_secrets(rejection: &Rejection, of: &str) -> Option<String> {
+fn other_rejection_hint(rejection: &Rejection, service_name: &str) -> Option<String> {
     Some(match rejection {
         Rejection::UnknownSecret { .. } | Rejection::NoStagedSecrets => {
-            format!("list the secrets: `deployinator secrets list --service {of}`")
+            format!("list the secrets: `deployinator secrets list --service {service_name}`")
         }
         Rejection::NoRollbackForSecrets => format!(
             "to undo an unfinished push, omit the flag: its secrets go back with it. Let a rollback in progress end first. \
-             To change only secrets: `deployinator secrets apply --service {of}`"
+             To change only secrets: `deployinator secrets apply --service {service_name}`"
         ),
         Rejection::SkipsQuarantined { service, release } => format!(
             "if it failed only for lack of its secrets, first run `deployinator quarantine lift {release} --service {service} --reason WHY`; \
@@ -189,11 +193,11 @@ fn after_secrets(rejection: &Rejection, of: &str) -> Option<String> {
     })
 }
 
-fn not_tolerated(old: &ServiceName, of: &str) -> String {
-    let together = if old.as_str() == of {
+fn not_tolerated_hint(old: &ServiceName, service_name: &str) -> String {
+    let together = if old.as_str() == service_name {
         String::new()
     } else {
-        format!("push the services together (--service {of} --service {old}) and ")
+        format!("push the services together (--service {service_name} --service {old}) and ")
     };
     format!(
         "first push the schema version in between to {old}; or {together}add --downtime, which stops all hosts for the migration"

@@ -16,18 +16,18 @@ pub(crate) const DEFAULT_AGENT: &str = "127.0.0.1:7100";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Agents {
     At(Address),
-    Tagged(Tagged),
+    Ec2Cluster(Ec2Cluster),
 }
 
 /// The EC2 instances of a cluster: `ec2:CLUSTER[:PORT]`, or `ec2-public:…` for their public addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Tagged {
+pub(crate) struct Ec2Cluster {
     pub(crate) cluster: ClusterId,
     pub(crate) is_public: bool,
     pub(crate) port: u16,
 }
 
-impl Tagged {
+impl Ec2Cluster {
     fn parse(text: &str) -> Option<Self> {
         let (scheme, rest) = text.split_once(':')?;
         let is_public = match scheme {
@@ -46,9 +46,9 @@ impl Tagged {
 impl FromStr for Agents {
     type Err = InvalidAddress;
 
-    /// An address comes first, because a host may be named `ec2`.
+    /// Tries to parse an address first, because a host may be named `ec2`.
     fn from_str(text: &str) -> Result<Self, InvalidAddress> {
-        text.parse().map(Self::At).or_else(|error| Tagged::parse(text).map(Self::Tagged).ok_or(error))
+        text.parse().map(Self::At).or_else(|error| Ec2Cluster::parse(text).map(Self::Ec2Cluster).ok_or(error))
     }
 }
 
@@ -56,7 +56,7 @@ impl fmt::Display for Agents {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::At(address) => address.fmt(f),
-            Self::Tagged(Tagged { cluster, is_public, port }) => {
+            Self::Ec2Cluster(Ec2Cluster { cluster, is_public, port }) => {
                 write!(f, "{}:{cluster}", if *is_public { "ec2-public" } else { "ec2" })?;
                 if *port == DEFAULT_PORT { Ok(()) } else { write!(f, ":{port}") }
             }
@@ -66,20 +66,20 @@ impl fmt::Display for Agents {
 
 /// Parses a list of agents, skipping empty entries.
 pub(crate) fn parse_agents<'a, T: FromStr<Err = InvalidAddress>>(
-    from: &str,
+    origin: &str,
     agents: impl IntoIterator<Item = &'a str>,
 ) -> Result<Vec<T>, String> {
     let agents = agents.into_iter().map(str::trim).filter(|agent| !agent.is_empty());
-    agents.map(|agent| agent.parse().map_err(|error| format!("read {from}: {error}"))).collect()
+    agents.map(|agent| agent.parse().map_err(|error| format!("read {origin}: {error}"))).collect()
 }
 
 /// Parses the values of `--agent`.
 pub(crate) fn agents_from_option<T: FromStr<Err = InvalidAddress>>(
-    typed: &[String],
+    values: &[String],
 ) -> Result<Vec<T>, String> {
-    let agents = parse_agents("--agent", typed.iter().map(String::as_str))?;
+    let agents = parse_agents("--agent", values.iter().map(String::as_str))?;
     // An unset shell variable must not silently select the default fleet.
-    if agents.is_empty() && !typed.is_empty() {
+    if agents.is_empty() && !values.is_empty() {
         Err("--agent is empty: give an address, or omit the option".into())
     } else {
         Ok(agents)
@@ -104,7 +104,7 @@ mod tests {
     fn ec2_tag_is_distinct_from_host_named_ec2() {
         for text in ["ec2:shop", "ec2-public:shop", "ec2:shop:9"] {
             let parsed: Agents = text.parse().unwrap();
-            assert!(matches!(parsed, Agents::Tagged(_)), "{text}");
+            assert!(matches!(parsed, Agents::Ec2Cluster(_)), "{text}");
             assert_eq!(parsed.to_string(), text);
         }
         assert!(matches!("ec2:9".parse(), Ok(Agents::At(_))));

@@ -37,6 +37,7 @@ pub(crate) struct SecretsOf {
 
 #[derive(Debug, Args)]
 pub(crate) struct SecretsTarget {
+    // Selects the services.
     #[command(flatten)]
     pub(crate) of: SecretsOf,
     #[command(flatten)]

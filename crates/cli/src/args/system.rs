@@ -60,7 +60,7 @@ pub(crate) struct Reboot {
     pub(crate) by: OperatorArgs,
 }
 
-/// Adapts an argument of a service's command.
+/// Adapts an argument that a `system` subcommand reuses from a service command: hides, shows or rewords it.
 fn for_system(arg: Arg) -> Arg {
     const NO_SERVICE: &str = "system commands take no service";
     match arg.get_id().as_str() {

@@ -24,7 +24,7 @@ use crate::{
 };
 
 pub(super) async fn run(context: &mut Context, args: Abort) -> Result<u8, Failure> {
-    // One request aborts all services of a push. A second one would abort their rollback.
+    // Select one service per push: one request aborts all of its services, and a second would abort their rollback.
     let mut pushes = BTreeSet::new();
     let is_active =
         |service: &ServiceStatus| service.active.as_ref().is_some_and(|active| pushes.insert(active.id));
@@ -35,39 +35,42 @@ pub(super) async fn run(context: &mut Context, args: Abort) -> Result<u8, Failur
 async fn abort(context: &mut Context, service: ServiceName, args: &Abort) -> Result<u8, Failure> {
     let status = context.client.status(Some(&service)).await.ok();
     // With two concurrent aborts, the second must not abort the rollback that the first started.
-    let basis = status.as_ref().and_then(|status| super::basis(status, &service));
+    let basis = status.as_ref().and_then(|status| super::precondition(status, &service));
     let before = status.and_then(|status| super::into_service(status, &service)?.active);
     let by = Some(operator(args.of.by.clone()).into());
     let abort = Operation::Abort(AbortRequest { service: service.to_string(), by, leave: args.leave, basis });
     let revision = context.client.operate(abort).await?;
-    let now = context.try_status(&service).await;
+    let after = context.try_status(&service).await;
     let aborted = before.as_ref().map(|before| RolloutId(before.id));
-    let named = aborted.map_or_else(|| "the rollout".to_owned(), |rollout| rollout.to_string());
-    let rollback = now.as_ref().and_then(|now| now.active.as_ref()).filter(|active| active.is_undo());
-    let mut done = Done::of("abort", service.clone(), revision);
+    let rollout_name = aborted.map_or_else(|| "the rollout".to_owned(), |rollout| rollout.to_string());
+    let rollback = after.as_ref().and_then(|after| after.active.as_ref()).filter(|active| active.is_undo());
+    let mut done = Done::for_service("abort", service.clone(), revision);
     done.rollout = aborted;
     done.rollback = rollback.map(|rollback| RolloutId(rollback.id));
     let (text, next) = if let Some(rollback) = rollback {
         witness::remind(context, &service).await;
-        let none = if service.is_system() { "the original system" } else { "no release" };
-        let to = rollback.target.as_ref().map_or_else(|| none.to_owned(), |to| short(&to.id));
+        let no_target = if service.is_system() { "the original system" } else { "no release" };
+        let to = rollback.target.as_ref().map_or_else(|| no_target.to_owned(), |to| short(&to.id));
         let left = total_hosts(rollback) - hosts_in_state(rollback, PartState::Changed);
         let hosts = if left == 1 { "1 host".to_owned() } else { format!("{left} hosts") };
         (
-            format!("aborted {named} of {service}: {} rolls {hosts} back to {to}", RolloutId(rollback.id)),
+            format!(
+                "aborted {rollout_name} of {service}: {} rolls {hosts} back to {to}",
+                RolloutId(rollback.id)
+            ),
             format!(
                 "follow it (exit code 1 if the rollback succeeds, 2 if it fails): `{}`",
                 watch_command(&service, aborted)
             ),
         )
-    } else if now.as_ref().is_some_and(|now| now.mixed) {
+    } else if after.as_ref().is_some_and(|after| after.mixed) {
         (
-            format!("aborted {named} of {service} without a rollback: hosts run different releases"),
+            format!("aborted {rollout_name} of {service} without a rollback: hosts run different releases"),
             "push the release that all hosts should run".to_owned(),
         )
     } else {
         (
-            summary_without_rollback(&named, &service, before.as_ref()),
+            summary_without_rollback(&rollout_name, &service, before.as_ref()),
             format!("review it: `deployinator history --service {service}`"),
         )
     };
@@ -79,11 +82,11 @@ async fn abort(context: &mut Context, service: ServiceName, args: &Abort) -> Res
     Ok(0)
 }
 
-fn summary_without_rollback(named: &str, service: &ServiceName, before: Option<&Rollout>) -> String {
-    match before.map(Rollout::phase_word) {
+fn summary_without_rollback(rollout_name: &str, service: &ServiceName, before: Option<&Rollout>) -> String {
+    match before.map(Rollout::phase_kind) {
         Some(RolloutWord::Queued | RolloutWord::Staging | RolloutWord::Migrating) => {
-            format!("aborted {named} of {service}; no host was changed")
+            format!("aborted {rollout_name} of {service}; no host was changed")
         }
-        _ => format!("aborted {named} of {service}"),
+        _ => format!("aborted {rollout_name} of {service}"),
     }
 }

@@ -53,16 +53,17 @@ async fn approve(
     };
     let answer = context.client.operate(Operation::Approve(request)).await;
     let revision = answer.map_err(|error| with_approval_hint(error, &command(&service)))?;
-    let now = context.try_status(&service).await;
-    let (before, after) = (find(status.service(service.as_str()), rollout), find(now.as_ref(), rollout));
-    let named = describe(&service, rollout, before);
+    let new_status = context.try_status(&service).await;
+    let before = find(status.service(service.as_str()), rollout);
+    let after = find(new_status.as_ref(), rollout);
+    let description = describe(&service, rollout, before);
     let text = if before.zip(after).is_some_and(|(before, after)| before.approvals == after.approvals) {
-        format!("{named} already has this approval, or does not need it")
+        format!("{description} already has this approval, or does not need it")
     } else {
-        format!("approved {named}")
+        format!("approved {description}")
     };
     witness::remind(context, &service).await;
-    let mut done = Done::of("approve", service, revision).line(text);
+    let mut done = Done::for_service("approve", service, revision).line(text);
     for other in rest_of_push(context, before, chosen, |other| needs_approval(other, args)).await {
         done = done
             .line(format!("{other} is part of this push, and needs its own approval: `{}`", command(&other)));

@@ -29,13 +29,13 @@ pub(super) async fn run(context: &mut Context, args: args::Ban) -> Result<u8, Fa
 }
 
 async fn add(context: &Context, change: BanChange) -> Result<Done, Failure> {
-    let (ban, request) = read(change);
+    let (ban, request) = to_request(change);
     let is_own = confirm_if_own(context, &ban).await?;
     let secrets =
         if let Ban::Host(host) = &ban { secrets::known_to(&context.client, host).await } else { Vec::new() };
     let revision = context.client.operate(Operation::AddBan(request)).await.map_err(|error| {
         let failure = Failure::from(error);
-        // The ban closes the caller's connection, often before the answer is sent.
+        // Banning yourself closes your connection, often before the response is sent.
         let next = "if the ban has taken effect, this is refused: `deployinator whoami`";
         if is_own && failure.exit == Exit::Unavailable {
             Failure { next: Some(next.into()), ..failure }
@@ -45,7 +45,8 @@ async fn add(context: &Context, change: BanChange) -> Result<Done, Failure> {
     })?;
     let mut done =
         done("ban add", revision).line(format!("{ban} is banned; all hosts apply this within 15 s"));
-    // Print the ban's note, which reveals a misspelt name. Ignore errors: a caller who has banned itself cannot list bans.
+    // Print the agent's note on the ban, which helps to spot a misspelt name. Ignore errors: a caller who has banned
+    // itself cannot list bans.
     let list = context.client.bans().await.unwrap_or_default();
     if let Some(entry) = find(&list, &ban).filter(|entry| !entry.note.is_empty()) {
         done = done.line(format!("{}: {}", entry.name, entry.note));
@@ -67,7 +68,8 @@ async fn add(context: &Context, change: BanChange) -> Result<Done, Failure> {
     })
 }
 
-/// Returns whether the ban applies to the caller. If so, warns, and asks on a terminal. A script goes on, for compatibility.
+/// Returns whether the ban applies to the caller. If so, warns, and asks for confirmation on a terminal. Without a
+/// terminal it proceeds, so that existing scripts keep working.
 async fn confirm_if_own(context: &Context, ban: &Ban) -> Result<bool, Failure> {
     let is_own = context.client.who_am_i().await.is_ok_and(|caller| match ban {
         Ban::Person(name) => *name == caller.name,
@@ -84,7 +86,7 @@ async fn confirm_if_own(context: &Context, ban: &Ban) -> Result<bool, Failure> {
 }
 
 async fn lift(context: &Context, change: BanChange) -> Result<Done, Failure> {
-    let (ban, request) = read(change);
+    let (ban, request) = to_request(change);
     let list = context.client.bans().await?;
     if !list.stale && find(&list, &ban).is_none() {
         let text = format!("lift the ban of {ban}: no such ban");
@@ -95,7 +97,7 @@ async fn lift(context: &Context, change: BanChange) -> Result<Done, Failure> {
         .line(format!("the ban of {ban} is lifted; all hosts apply this within 15 s")))
 }
 
-fn read(change: BanChange) -> (Ban, v1::BanRequest) {
+fn to_request(change: BanChange) -> (Ban, v1::BanRequest) {
     let ban = Ban::from(change.subject);
     (ban.clone(), v1::BanRequest { subject: Some(ban.into()), by: Some(operator(change.by).into()) })
 }

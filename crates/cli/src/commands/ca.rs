@@ -29,12 +29,12 @@ const DEFAULT_CA: &str = "ca";
 pub(super) async fn run(context: &mut Context, args: args::Ca) -> Result<u8, Failure> {
     let done = match args {
         args::Ca::New(args::NewCa { name, ca }) => {
-            let made = Authority::new(&name).and_then(|authority| authority.write(&ca));
-            made.map_err(|error| match &error {
+            let result = Authority::new(&name).and_then(|authority| authority.write(&ca));
+            result.map_err(|error| match &error {
                 AuthorityError::Exists(_) => {
-                    failed(&error, "use it, or name another folder with `--ca FOLDER`")
+                    to_failure(&error, "use it, or name another folder with `--ca FOLDER`")
                 }
-                _ => failed(&error, "choose another folder with `--ca FOLDER`"),
+                _ => to_failure(&error, "choose another folder with `--ca FOLDER`"),
             })?;
             let folder = ca.display();
             Done::plain("ca new")
@@ -55,9 +55,9 @@ pub(super) async fn run(context: &mut Context, args: args::Ca) -> Result<u8, Fai
 
 /// The folder of the CA, and the one for the certificates.
 fn folders(kind: Kind, args: &args::Issue, options: &GlobalOptions) -> (PathBuf, PathBuf) {
-    let of_setup =
+    let setup_folder =
         session::folder_of(options).filter(|_| args.ca.is_none() && !Path::new(DEFAULT_CA).exists());
-    let (ca, into) = match of_setup {
+    let (ca, into) = match setup_folder {
         Some(folder) => (folder.join(DEFAULT_CA), folder.join(local::certificates_folder(kind))),
         None => (DEFAULT_CA.into(), ".".into()),
     };
@@ -76,13 +76,15 @@ fn issue(
          `deployinator ca new FLEET --ca {}`",
         ca.display()
     );
-    let authority = Authority::open(&ca).map_err(|error| failed(&error, &next))?.with_addresses(addresses);
-    // Hosts and people of a fleet from `setup` keep their keys to themselves.
+    let authority =
+        Authority::open(&ca).map_err(|error| to_failure(&error, &next))?.with_addresses(addresses);
+    // In a fleet created by `setup`, private keys stay on their owners' machines, so a renewal signs the stored public
+    // key instead of creating a new one.
     let is_from_setup =
         [ca.join(".."), into.join("..")].iter().any(|folder| folder.join(RECORD_FILE).exists());
     let command = if kind == Kind::Host { "ca host" } else { "ca person" };
-    let (mut done, until) =
-        (Done::plain(command), SystemTime::now() + Duration::from_secs(24 * 60 * 60) * args.days);
+    let mut done = Done::plain(command);
+    let until = SystemTime::now() + Duration::from_secs(24 * 60 * 60) * args.days;
     if let Some(expiry) = authority.expiry().filter(|expiry| expiry.has_passed()) {
         let text = format!("the CA in {} {expiry}", ca.display());
         return Err(Failure::new(
@@ -101,12 +103,13 @@ fn issue(
                 .map(|()| true),
             None => authority.issue(kind, name, args.days, &folder).map(|issued| issued.renewed),
         };
-        let renewed = issued.map_err(|error| failed(&error, "choose another folder with `--into FOLDER`"))?;
-        let usual = ca.with_file_name(local::certificates_folder(kind));
-        if !renewed && usual != into && stored(&usual.join(name.as_str())).is_some() {
+        let renewed =
+            issued.map_err(|error| to_failure(&error, "choose another folder with `--into FOLDER`"))?;
+        let default_folder = ca.with_file_name(local::certificates_folder(kind));
+        if !renewed && default_folder != into && stored(&default_folder.join(name.as_str())).is_some() {
             warn(&format!(
                 "this is a second key for {name}, so its tls.crt does not fit the key in use. To renew that one, add `--into {}`",
-                usual.display()
+                default_folder.display()
             ));
         }
         has_new_key |= !renewed;
@@ -133,6 +136,6 @@ fn issue(
     }))
 }
 
-fn failed(error: &AuthorityError, next: &(impl Display + ?Sized)) -> Failure {
+fn to_failure(error: &AuthorityError, next: &(impl Display + ?Sized)) -> Failure {
     Failure::new(Exit::Usage, Chain(error).to_string(), Some(&next.to_string()))
 }

@@ -50,8 +50,8 @@ async fn raise_level(context: &mut Context, confirmation: OverrideArgs) -> Resul
     }
     Override {
         action: "raise the fleet level".into(),
-        now: Vec::new(),
-        assumes: "no host needs its previous system again".into(),
+        current_state: Vec::new(),
+        assumption: "no host needs its previous system again".into(),
         risk: "the agent of that system cannot rejoin the fleet, and the level cannot be lowered".into(),
     }
     .confirm(confirmation.yes)?;
@@ -73,8 +73,8 @@ async fn bootstrap(context: &mut Context, args: Bootstrap) -> Result<u8, Failure
     let names = names.join(", ");
     Override {
         action: format!("form a cluster without {names}"),
-        now: Vec::new(),
-        assumes: format!("{names} never joined a cluster, or will never start again"),
+        current_state: Vec::new(),
+        assumption: format!("{names} never joined a cluster, or will never start again"),
         risk: "if one of them is in another cluster, now or later, the two clusters act independently and \
              no safety guarantee holds between them"
             .into(),

@@ -29,7 +29,7 @@ pub(super) async fn run(context: &mut Context, args: Contract) -> Result<u8, Fai
     match context.client.operate(Operation::Contract(request)).await {
         Ok(revision) => {
             let text = format!("bin/contract of {service} starts as soon as no older release runs");
-            let done = Done::of("contract", service.clone(), revision).line(text);
+            let done = Done::for_service("contract", service.clone(), revision).line(text);
             let done = match before.freeze {
                 Some(_) => done.line("the fleet is frozen, so it also waits for `deployinator thaw`"),
                 None => done,
@@ -46,7 +46,7 @@ pub(super) async fn run(context: &mut Context, args: Contract) -> Result<u8, Fai
     }
     if args.wait.wait {
         if generation.is_none() {
-            // The rollout completed between the status and the request.
+            // No contract was pending in `before`, so the rollout that scheduled it has completed since. Look again.
             generation = context
                 .client
                 .status(Some(&service))
@@ -62,7 +62,8 @@ pub(super) async fn run(context: &mut Context, args: Contract) -> Result<u8, Fai
     Ok(0)
 }
 
-/// The generation of the pending contract, or else of the newest release if its contract has succeeded.
+/// The schema generation that `--wait` waits for: that of the pending contract, or else that of the newest release if
+/// its contract has already succeeded.
 fn awaited_generation(service: &ServiceStatus) -> Option<u32> {
     let database = service.database.as_ref()?;
     let newest = service.active.as_ref().map_or(&service.completed, |active| &active.target);
@@ -81,7 +82,7 @@ fn pending(
         return Ok(Vec::new());
     }
     let Some(contract) = database.contract.filter(|it| Some(it.generation) == generation) else {
-        return Err(wait::reversed(&format!("bin/contract of {name}"), name.as_str()));
+        return Err(wait::reversed_error(&format!("bin/contract of {name}"), name.as_str()));
     };
     if contract.needs_verdict() {
         return Err(Failure::new(

@@ -6,7 +6,7 @@ use super::{Context, shared::reader};
 use crate::{args::Events, failure::Failure};
 
 pub(super) async fn run(context: &mut Context, args: Events) -> Result<u8, Failure> {
-    reader::while_present(print(context, args)).await
+    reader::until_closed(print(context, args)).await
 }
 
 async fn print(context: &mut Context, args: Events) -> Result<u8, Failure> {
@@ -16,7 +16,7 @@ async fn print(context: &mut Context, args: Events) -> Result<u8, Failure> {
             Step::Item(Item::Event(event)) => context.printer.event(&event),
             Step::Item(Item::Gap(gap)) => context.printer.gap(&gap),
             Step::Lost(attempt) => context.printer.connection_lost(&attempt),
-            Step::Waiting(waits) => context.printer.status_unavailable(&waits),
+            Step::Waiting(notice) => context.printer.status_unavailable(&notice),
         }
         if context.printer.is_closed() {
             break;

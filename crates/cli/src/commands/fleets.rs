@@ -17,10 +17,10 @@ pub(super) fn run(printer: &mut Printer, args: args::Fleets, common: &GlobalOpti
     let fleets = saved_fleets()?;
     let done = match args {
         args::Fleets::List => {
-            let used = fleets.default_name()?;
+            let default_name = fleets.default_name()?;
             let names = fleets.names()?.into_iter();
             let known: Vec<_> = names.map(|name| (fleets.get(&name), name)).collect();
-            printer.fleets(&known, used.as_deref());
+            printer.fleets(&known, default_name.as_deref());
             return Ok(Exit::Done.code());
         }
         args::Fleets::Add(AddFleet { name, from: Some(copy), dry_run }) => {
@@ -40,11 +40,12 @@ pub(super) fn run(printer: &mut Printer, args: args::Fleets, common: &GlobalOpti
             }
             let before = fleets.get(&fleet).ok();
             let tls = tls_source(common).or_else(|| before.as_ref()?.tls.as_deref().map(TlsSource::read));
-            let tagged = agents.iter().find_map(|agent| match agent {
-                args::Agents::Tagged(tagged) => Some(tagged.cluster.to_string()),
+            let ec2_cluster = agents.iter().find_map(|agent| match agent {
+                args::Agents::Ec2Cluster(ec2_cluster) => Some(ec2_cluster.cluster.to_string()),
                 args::Agents::At(_) => None,
             });
-            let tls = tls.map(|source| source.for_fleet(tagged.as_ref().unwrap_or(&fleet))).transpose()?;
+            let tls =
+                tls.map(|source| source.for_fleet(ec2_cluster.as_ref().unwrap_or(&fleet))).transpose()?;
             if let Some(source) = &tls {
                 // Validate the credentials before saving them.
                 login(source, token(common)?, &[])?;

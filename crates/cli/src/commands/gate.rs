@@ -24,7 +24,7 @@ pub(super) async fn open(context: &mut Context, args: OpenGate) -> Result<u8, Fa
     for_each(&services, async |service| open_for(context, service, &services, &args).await).await
 }
 
-/// Whether the gate can still hold that rollout, or any rollout if `id` is `None`.
+/// Whether the gate `name` can still block rollout `id`, or any rollout in progress if `id` is `None`.
 fn awaits_gate(service: &ServiceStatus, id: Option<RolloutId>, name: &str) -> bool {
     in_progress(Some(service))
         .filter(|rollout| id.is_none_or(|id| rollout.id == id.0))
@@ -56,35 +56,35 @@ async fn open_for(
             _ => format!("{rollout} has no such gate or alarm; it has {}", names.join(", ")),
         }));
     };
-    let named = describe(&service, rollout, Some(chosen));
+    let description = describe(&service, rollout, Some(chosen));
     Override {
-        action: format!("open {name} for {named}"),
-        now: vec![gate.text.clone()],
-        assumes: "this release is safe to deploy now".into(),
+        action: format!("open {name} for {description}"),
+        current_state: vec![gate.text.clone()],
+        assumption: "this release is safe to deploy now".into(),
         risk: format!("{name} can no longer block or stop {rollout}; it still applies to other rollouts"),
     }
     .confirm(confirmation.yes)?;
-    let text = format!("opened {name} for {named}");
+    let text = format!("opened {name} for {description}");
     let by = Some(confirmation.operator().into());
     let request =
         OpenGateRequest { service: service.to_string(), by, rollout: rollout.0, gate: name.clone() };
     let revision = context.client.operate(Operation::OpenGate(request)).await?;
     witness::remind(context, &service).await;
-    let now = context.try_status(&service).await;
-    let mut done = Done::of("gate open", service, revision).line(text);
+    let new_status = context.try_status(&service).await;
+    let mut done = Done::for_service("gate open", service, revision).line(text);
     let applies = |other: &ServiceStatus| awaits_gate(other, Some(rollout), name);
     for other in rest_of_push(context, Some(chosen), services, applies).await {
         done = done.line(format!(
             "{name} can still block this push through {other}: `deployinator gate open {name} --service {other} --rollout {rollout} --reason WHY`"
         ));
     }
-    context.printer.done(&with_remaining_gates(done, rollout, find(now.as_ref(), rollout)));
+    context.printer.done(&with_remaining_gates(done, rollout, find(new_status.as_ref(), rollout)));
     Ok(0)
 }
 
 /// The named rollout, or else the only one in progress.
-fn choose(service: Option<&ServiceStatus>, named: Option<RolloutId>) -> Result<&Rollout, String> {
-    if let Some(id) = named {
+fn choose(service: Option<&ServiceStatus>, requested: Option<RolloutId>) -> Result<&Rollout, String> {
+    if let Some(id) = requested {
         return find(service, id).ok_or_else(|| format!("{id} is not in progress"));
     }
     match in_progress(service).collect::<Vec<_>>()[..] {

@@ -11,10 +11,10 @@ pub(super) async fn run(context: &mut Context, args: History) -> Result<u8, Fail
     let mut history = HistoryResponse::default();
     let mut rollouts = Vec::new();
     for service in context.services(args.service_arg.name()).await? {
-        let mut own = context.client.history(&service, args.limit).await?;
-        rollouts.append(&mut own.rollouts);
+        let mut response = context.client.history(&service, args.limit).await?;
+        rollouts.append(&mut response.rollouts);
         if !history.stale {
-            history = own;
+            history = response;
         }
     }
     rollouts.sort_by_key(|rollout| Reverse(rollout.id));

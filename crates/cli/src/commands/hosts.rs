@@ -73,31 +73,31 @@ async fn drain_or_admit(context: &mut Context, args: HostMaintenance, goal: Goal
     let scope = service_option(service.as_ref());
     let (services, _) = services(context, &host, service).await?;
     let by = super::operator(by);
-    let named = join_names(&services);
+    let service_names = join_names(&services);
     let mut done = match goal {
         Goal::Out => {
             let revision = drain(context, &services, &by, &host).await?;
             let done = Done::for_services("hosts drain", services.clone(), revision);
             let done = done.line(format!(
-                "draining {host} ({named}) as soon as it gets a slot; it stays out of service"
+                "draining {host} ({service_names}) as soon as it gets a slot; it stays out of service"
             ));
-            let waits = format!("return it to service: `deployinator hosts admit {host}{scope}`");
-            done.next(waits)
+            let next = format!("return it to service: `deployinator hosts admit {host}{scope}`");
+            done.next(next)
         }
         Goal::In => {
             let revision = for_each_service(context, &services, &by, &host, Operation::AdmitHost).await?;
             let done = Done::for_services("hosts admit", services.clone(), revision);
-            let done = done.line(format!("{host} is starting {named} and returning to service"));
+            let done = done.line(format!("{host} is starting {service_names} and returning to service"));
             done.next("check its progress: `deployinator status`".to_owned())
         }
     };
     // With `--wait`, the polling below reads the status.
-    let now = if wait.wait {
+    let current_status = if wait.wait {
         StatusResponse::default()
     } else {
         context.client.status(None).await.unwrap_or_default()
     };
-    for service in services.iter().filter_map(|name| now.service(name.as_str())) {
+    for service in services.iter().filter_map(|name| current_status.service(name.as_str())) {
         let name = &service.service;
         if goal == Goal::In && service.stopped.is_some() {
             done = done.line(format!("{name} is stopped; to start it: `deployinator start {name}`"));
@@ -112,14 +112,15 @@ async fn drain_or_admit(context: &mut Context, args: HostMaintenance, goal: Goal
             &services,
             if goal == Goal::Out { "parked" } else { "in service" },
         );
-    } else if goal == Goal::Out && !migrating(&now, &host, &services).is_empty() {
+    } else if goal == Goal::Out && !migrating(&current_status, &host, &services).is_empty() {
         // Wait even without `--wait`: the caller may power the host off next, which would interrupt the migration.
         wait::until(context, host.as_str(), None, |status| Ok(migrating(status, &host, &services))).await?;
     }
     Ok(0)
 }
 
-/// Repeats `--service` in advice. Without it, the command would affect other services, or be refused for the caller's role.
+/// The user's `--service` option, to repeat in a suggested command. Without it, that command would affect other
+/// services, or be refused if the caller's role is limited to this service.
 fn service_option(service: Option<&ServiceName>) -> String {
     service.map(|service| format!(" --service {service}")).unwrap_or_default()
 }
@@ -131,7 +132,7 @@ pub(super) async fn drain(
     by: &Operator,
     host: &HostId,
 ) -> Result<Revision, Failure> {
-    if 1 < services.len() {
+    if services.len() > 1 {
         let names = services.iter().map(ToString::to_string).collect();
         let request =
             DrainServicesRequest { services: names, by: Some(by.clone().into()), host: host.to_string() };
@@ -159,12 +160,12 @@ pub(super) fn pending(
     let mut pending = Vec::new();
     for name in services {
         let service = status.service(name.as_str());
-        let Some((service, found)) = service.and_then(|it| Some((it, it.host(host.as_str())?))) else {
+        let Some((service, host_status)) = service.and_then(|it| Some((it, it.host(host.as_str())?))) else {
             let text = format!("wait for {host}: it does not declare {name}");
             return Err(Failure::new(Exit::Failed, text, Some("list the hosts: `deployinator hosts list`")));
         };
-        if found.parked.is_some() != (goal == Goal::Out) {
-            return Err(wait::reversed(host.as_str(), name.as_str()));
+        if host_status.parked.is_some() != (goal == Goal::Out) {
+            return Err(wait::reversed_error(host.as_str(), name.as_str()));
         }
         if goal == Goal::In && service.stopped.is_some() {
             let text = format!("wait for {host}: it is admitted, but {name} is stopped");
@@ -174,7 +175,7 @@ pub(super) fn pending(
                 Some(&format!("start it: `deployinator start {name}`")),
             ));
         }
-        pending.extend(goal.pending(service, found));
+        pending.extend(goal.pending(service, host_status));
     }
     Ok(pending)
 }
@@ -186,7 +187,7 @@ pub(super) async fn services(
     only: Option<ServiceName>,
 ) -> Result<(Vec<ServiceName>, Vec<String>), Failure> {
     let status = context.client.status(only.as_ref()).await?;
-    declared(&status, host, only.as_ref(), only.is_some())
+    declared_services(&status, host, only.as_ref(), only.is_some())
 }
 
 /// Like [`services`], and includes `@system` if the caller may operate it.
@@ -205,31 +206,31 @@ async fn services_and_system(
             crate::render::warn(&format!("@system is unchanged on {host}: your role does not cover it"));
         }
     }
-    declared(&status, host, only.as_ref(), with_system)
+    declared_services(&status, host, only.as_ref(), with_system)
 }
 
-fn declared(
+fn declared_services(
     status: &StatusResponse,
     host: &HostId,
     only: Option<&ServiceName>,
     with_system: bool,
 ) -> Result<(Vec<ServiceName>, Vec<String>), Failure> {
     let mut services = Vec::new();
-    let mut now = Vec::new();
+    let mut summaries = Vec::new();
     for service in status.with_system().filter(|service| with_system || !service.is_system()) {
-        let Some(found) = service.host(host.as_str()) else { continue };
+        let Some(host_status) = service.host(host.as_str()) else { continue };
         services.push(service.service.parse().map_err(|error| lookup::invalid_id(&error))?);
-        now.push(crate::render::host_summary(service, found));
+        summaries.push(crate::render::host_summary(service, host_status));
     }
     if services.is_empty() {
-        let of = only.map_or_else(|| "any service".to_owned(), |service| service.to_string());
+        let wanted = only.map_or_else(|| "any service".to_owned(), |service| service.to_string());
         return Err(Failure::new(
             Exit::Rejected,
-            format!("host {host} is not in the fleet, or does not declare {of}"),
+            format!("host {host} is not in the fleet, or does not declare {wanted}"),
             Some("list the hosts: `deployinator hosts list`"),
         ));
     }
-    Ok((services, now))
+    Ok((services, summaries))
 }
 
 /// Sends the operation for each service in turn. An error lists the services that had already succeeded.
@@ -242,7 +243,8 @@ pub(super) async fn for_each_service(
 ) -> Result<Revision, Failure> {
     let mut last = Revision(0);
     for (at, service) in services.iter().enumerate() {
-        let (service, by) = (service.to_string(), Some(by.clone().into()));
+        let service = service.to_string();
+        let by = Some(by.clone().into());
         let request = operation(HostRequest { service, by, host: host.to_string() });
         match context.client.operate(request).await {
             Ok(revision) => last = revision,

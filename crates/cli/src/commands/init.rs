@@ -32,7 +32,7 @@ const SCHEMA: &str = include_str!("../../../../docs/deployinator.schema.json");
 
 pub(super) fn run(printer: &mut Printer, args: &Init) -> Result<u8, Failure> {
     if args.schema {
-        // The reader may have left, as `head` does.
+        // Ignore a broken pipe, as with `| head`.
         let _ = io::stdout().write_all(SCHEMA.as_bytes());
         return Ok(Exit::Done.code());
     }

@@ -34,19 +34,19 @@ async fn break_lock(context: &mut Context, args: Break) -> Result<u8, Failure> {
         (None, None) => Lock::Migration(true),
     };
     let find_lock = |service: &ServiceStatus| {
-        render::locks_of(service).into_iter().find(|held| is_same_lock(held, &lock))
+        render::locks_of(service).into_iter().find(|held_lock| is_same_lock(held_lock, &lock))
     };
     let service = context.service_where(service, |service| find_lock(service).is_some()).await?;
     // The status is required: the operator confirms breaking one specific grant.
-    let now = super::into_service(context.client.status(Some(&service)).await?, &service);
-    let held = now.as_ref().and_then(find_lock);
-    let Some(held) = held else { return Err(not_held(&lock, &service)) };
-    override_for(&held, &service).confirm(confirmation.yes)?;
+    let status = super::into_service(context.client.status(Some(&service)).await?, &service);
+    let held_lock = status.as_ref().and_then(find_lock);
+    let Some(held_lock) = held_lock else { return Err(not_held(&lock, &service)) };
+    override_for(&held_lock, &service).confirm(confirmation.yes)?;
     let request = BreakLockRequest {
         service: service.to_string(),
         by: Some(confirmation.operator().into()),
         lock: Some(lock),
-        expected_fence: Some(held.fence),
+        expected_fence: Some(held_lock.fence),
     };
     let revision = context.client.operate(Operation::BreakLock(request)).await?;
     let (text, next) = match &host {
@@ -58,13 +58,13 @@ async fn break_lock(context: &mut Context, args: Break) -> Result<u8, Failure> {
             format!("released the lock of the job {job} of {service}; the run's result is unknown"),
             format!("see when it runs next: `deployinator status --service {service}`"),
         ),
-        None if held.program.as_deref() == Some("before_migrate") => (
+        None if held_lock.program.as_deref() == Some("before_migrate") => (
             format!("released the migration lock of {service}; the backup counts as failed"),
             format!("see how to retry it: `deployinator status --service {service}`"),
         ),
         None => (
             format!("released the migration lock of {service}; the migration's result is unknown"),
-            match &held.release {
+            match &held_lock.release {
                 Some(release) => format!(
                     "find out the result, then record it: \
                      `deployinator migration resolve {release} succeeded|failed|retry --service {service} --reason WHY`"
@@ -73,16 +73,18 @@ async fn break_lock(context: &mut Context, args: Break) -> Result<u8, Failure> {
             },
         ),
     };
-    let done = Done::of("locks break", service, revision).line(text).next(next);
+    let done = Done::for_service("locks break", service, revision).line(text).next(next);
     context.printer.done(&Done { host, ..done });
     Ok(0)
 }
 
-fn is_same_lock(held: &render::Lock, lock: &Lock) -> bool {
+fn is_same_lock(held_lock: &render::Lock, lock: &Lock) -> bool {
     match lock {
-        Lock::SlotOf(host) => held.program.is_none() && held.job.is_none() && held.holder == *host,
-        Lock::Job(job) => held.job.as_ref() == Some(job),
-        Lock::Migration(_) => held.program.is_some(),
+        Lock::SlotOf(host) => {
+            held_lock.program.is_none() && held_lock.job.is_none() && held_lock.holder == *host
+        }
+        Lock::Job(job) => held_lock.job.as_ref() == Some(job),
+        Lock::Migration(_) => held_lock.program.is_some(),
     }
 }
 
@@ -98,22 +100,22 @@ fn not_held(lock: &Lock, service: &ServiceName) -> Failure {
     Failure::new(Exit::Rejected, text, Some(&next))
 }
 
-fn override_for(held: &render::Lock, service: &ServiceName) -> Override {
-    let holder = &held.holder;
-    let now = vec![held.sentence()];
-    if let Some(job) = &held.job {
+fn override_for(held_lock: &render::Lock, service: &ServiceName) -> Override {
+    let holder = &held_lock.holder;
+    let current_state = vec![held_lock.summary()];
+    if let Some(job) = &held_lock.job {
         return Override {
             action: format!("break the lock of the job {job} of {service}"),
-            now,
-            assumes: format!("{job} is not running on {holder}"),
+            current_state,
+            assumption: format!("{job} is not running on {holder}"),
             risk: format!("if {job} is still running, its next run or a schema change may overlap with it"),
         };
     }
-    if let Some(program) = &held.program {
+    if let Some(program) = &held_lock.program {
         return Override {
             action: format!("break the migration lock of {service}"),
-            now,
-            assumes: format!("{program} is not running on {holder}"),
+            current_state,
+            assumption: format!("{program} is not running on {holder}"),
             risk: format!(
                 "if {program} is still running on {holder}, the next migration may run at the same time"
             ),
@@ -121,8 +123,8 @@ fn override_for(held: &render::Lock, service: &ServiceName) -> Override {
     }
     Override {
         action: format!("break the slot of {holder} for {service}"),
-        now,
-        assumes: format!("{holder} is down, or has finished its change"),
+        current_state,
+        assumption: format!("{holder} is down, or has finished its change"),
         risk: format!(
             "if {holder} is still running, it continues its change while another host has the slot, so \
              more hosts than max_unavailable allows may be out of service at once"

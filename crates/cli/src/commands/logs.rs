@@ -27,12 +27,13 @@ const DEFAULT_TAIL: u32 = 100;
 const UNTIL_GRACE: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(context: &mut Context, args: Logs) -> Result<u8, Failure> {
-    reader::while_present(print(context, args)).await
+    reader::until_closed(print(context, args)).await
 }
 
 async fn print(context: &mut Context, args: Logs) -> Result<u8, Failure> {
     if let Some((since, until)) = args.since.zip(args.until).filter(|(since, until)| until < since) {
-        let (since, until) = (render::timestamp(since), render::timestamp(until));
+        let since = render::timestamp(since);
+        let until = render::timestamp(until);
         let text = format!("--since ({since}) is later than --until ({until})");
         let next = "swap them; durations count back from now, as in --since 2h --until 1h";
         return Err(Failure::new(Exit::Usage, text, Some(next)));
@@ -87,11 +88,12 @@ fn parse_pattern(text: &str, ignore_case: bool) -> Result<Regex, Failure> {
 
 async fn request(context: &Context, service: &ServiceName, args: &Logs, merge_by_time: bool) -> LogsRequest {
     let release = match &args.release {
-        Some(typed) => Some(resolve_release(context, service, typed).await),
+        Some(input) => Some(resolve_release(context, service, input).await),
         None => None,
     };
     let stream = if args.migration { LogStream::Migrate } else { LogStream::Unspecified };
-    // With `--since`, `whole_range` selects the lines, and the tail limits only those without a time.
+    // With `--since`, `whole_range` already selects all lines in the range, and `tail_lines` limits only the lines
+    // that have no timestamp.
     let searches_all = args.grep.is_some() && !args.follow && args.since.is_none();
     LogsRequest {
         service: service.to_string(),
@@ -111,9 +113,10 @@ async fn request(context: &Context, service: &ServiceName, args: &Logs, merge_by
 
 /// Expands an abbreviated release to its id, or else to an id prefix. Agents accept prefixes, but not the shortened
 /// store paths that `status` prints.
-async fn resolve_release(context: &Context, service: &ServiceName, typed: &str) -> String {
-    let (now, history) = (context.try_status(service).await, context.client.history(service, 0).await);
-    let Ok(history) = history else { return render::prefix(typed).to_owned() };
-    let known = lookup::releases(now.as_ref(), &history).map(|release| &release.id);
-    lookup::release(known, typed, "", "").unwrap_or_else(|_| render::prefix(typed).to_owned())
+async fn resolve_release(context: &Context, service: &ServiceName, input: &str) -> String {
+    let status = context.try_status(service).await;
+    let history = context.client.history(service, 0).await;
+    let Ok(history) = history else { return render::prefix(input).to_owned() };
+    let known = lookup::releases(status.as_ref(), &history).map(|release| &release.id);
+    lookup::release(known, input, "", "").unwrap_or_else(|_| render::prefix(input).to_owned())
 }

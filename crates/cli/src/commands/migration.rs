@@ -36,39 +36,39 @@ pub(super) async fn run(context: &mut Context, args: Migration) -> Result<u8, Fa
 
 async fn show(context: &mut Context, args: MigrationShow) -> Result<u8, Failure> {
     let mut status = context.client.status(args.service.as_ref()).await?;
-    let mut none = "no migrations".to_owned();
-    if let Some(typed) = &args.of {
-        if status.services.iter().any(|service| service.service == *typed) {
-            status.services.retain(|service| service.service == *typed);
+    let mut empty_message = "no migrations".to_owned();
+    if let Some(input) = &args.of {
+        if status.services.iter().any(|service| service.service == *input) {
+            status.services.retain(|service| service.service == *input);
         } else {
             for service in &mut status.services {
-                service.migrations.retain(|migration| lookup::matches_prefix(&migration.release, typed));
+                service.migrations.retain(|migration| lookup::matches_prefix(&migration.release, input));
                 let has_contract =
-                    service.contract().is_some_and(|it| lookup::matches_prefix(&it.release, typed));
+                    service.contract().is_some_and(|it| lookup::matches_prefix(&it.release, input));
                 service.database.take_if(|_| !has_contract && service.migrations.is_empty());
             }
-            none = no_match_message(typed, args.service.as_ref(), &status);
+            empty_message = no_match_message(input, args.service.as_ref(), &status);
         }
     }
-    context.printer.migrations(&status, &none);
+    context.printer.migrations(&status, &empty_message);
     Ok(status_exit_code(&status))
 }
 
 /// The message for a filter that matches nothing. It differs from "no migrations", so that a typo is noticed.
-fn no_match_message(typed: &str, of: Option<&ServiceName>, status: &StatusResponse) -> String {
-    if let Some(service) = of {
-        return format!("{service} has no release {typed:?} with a migration");
+fn no_match_message(input: &str, service_filter: Option<&ServiceName>, status: &StatusResponse) -> String {
+    if let Some(service) = service_filter {
+        return format!("{service} has no release {input:?} with a migration");
     }
     let services: Vec<&str> = status.services.iter().map(|service| &*service.service).collect();
     let services = if services.is_empty() { "none".to_owned() } else { services.join(", ") };
-    format!("{typed:?} is neither a service nor a release with a migration; services: {services}")
+    format!("{input:?} is neither a service nor a release with a migration; services: {services}")
 }
 
 /// Whether the release was pushed to this service, and not only to another one on the same database.
-fn has_release(service: &ServiceStatus, typed: &str) -> bool {
+fn has_release(service: &ServiceStatus, input: &str) -> bool {
     let releases = service.active.iter().flat_map(|active| &active.target).chain(&service.completed);
     let quarantined = service.quarantine.iter().map(|entry| &entry.release);
-    releases.map(|release| &release.id).chain(quarantined).any(|id| lookup::matches_prefix(id, typed))
+    releases.map(|release| &release.id).chain(quarantined).any(|id| lookup::matches_prefix(id, input))
 }
 
 const RETRY_RISK: &str =
@@ -79,13 +79,21 @@ async fn retry(context: &mut Context, args: Retry) -> Result<u8, Failure> {
     let service = context.database_service(service, |service| has_release(service, &release)).await?;
     let status = context.client.status(Some(&service)).await?;
     fleet_level::check_at_least(LEVEL_4, &status, "this command")?;
-    let known = || status.services.iter().flat_map(|now| &now.migrations);
+    let migrations = || status.services.iter().flat_map(|service_status| &service_status.migrations);
     let hint = format!("list the migrations: `deployinator migration show --service {service}`");
-    let release = lookup::release(known().map(|known| &known.release), &release, "retry a migration", &hint)?;
+    let release = lookup::release(
+        migrations().map(|migration| &migration.release),
+        &release,
+        "retry a migration",
+        &hint,
+    )?;
     Override {
         action: format!("retry the migration of {release}, and then deploy that release"),
-        now: known().filter(|known| known.release == release).map(crate::render::migration_line).collect(),
-        assumes: "the cause of the failure is fixed".into(),
+        current_state: migrations()
+            .filter(|migration| migration.release == release)
+            .map(crate::render::migration_line)
+            .collect(),
+        assumption: "the cause of the failure is fixed".into(),
         risk: RETRY_RISK.into(),
     }
     .confirm(confirmation.yes)?;
@@ -99,14 +107,14 @@ async fn retry(context: &mut Context, args: Retry) -> Result<u8, Failure> {
     let resumed = status
         .services
         .iter()
-        .flat_map(|now| &now.active)
+        .flat_map(|service_status| &service_status.active)
         .filter(|it| it.target.as_ref().is_some_and(|to| to.id == release))
         .map(|it| it.id)
         .next();
     let history = context.client.history(&service, 0).await?;
     let Some(rollout) = history.rollouts.into_iter().find(|it| it.id == revision.0 || Some(it.id) == resumed)
     else {
-        let done = Done::of("migration retry", service.clone(), revision)
+        let done = Done::for_service("migration retry", service.clone(), revision)
             .line("the migration runs again on the hosts that wait for it");
         context.printer.done(&Done { release: Some(release), ..done });
         let wait = WaitFor { wait: wait.until().is_some(), timeout: wait.timeout };
@@ -129,16 +137,17 @@ async fn retry(context: &mut Context, args: Retry) -> Result<u8, Failure> {
 async fn resolve(context: &mut Context, args: Resolve) -> Result<u8, Failure> {
     let Resolve { release, verdict, service, confirmation } = args;
     let service = context.database_service(service, |service| has_release(service, &release)).await?;
-    let now = context.client.status(Some(&service)).await?.services;
-    let known = || now.iter().flat_map(|now| &now.migrations);
+    let statuses = context.client.status(Some(&service)).await?.services;
+    let migrations = || statuses.iter().flat_map(|service_status| &service_status.migrations);
     let hint = format!("list the migrations: `deployinator migration show --service {service}`");
     let action = format!("resolve a migration of {service}");
-    let contract = now.iter().find_map(|now| now.contract());
-    let releases = known().map(|known| &known.release).chain(contract.map(|it| &it.release));
+    let contract = statuses.iter().find_map(|service_status| service_status.contract());
+    let releases = migrations().map(|migration| &migration.release).chain(contract.map(|it| &it.release));
     let release = lookup::release(releases, &release, &action, &hint)?;
-    let known = known().filter(|known| known.release == release);
-    // Like the leader, resolve an open migration before the contract.
-    let is_open = known.clone().filter_map(|known| known.state.as_ref()).any(MigrationState::needs_verdict);
+    let matching = migrations().filter(|matching| matching.release == release);
+    // If both the migration and the contract need a verdict, the migration comes first, as it does on the leader.
+    let is_open =
+        matching.clone().filter_map(|migration| migration.state.as_ref()).any(MigrationState::needs_verdict);
     if let Some(contract) = contract.filter(|it| it.release == release && it.needs_verdict() && !is_open) {
         return resolve_contract(context, contract, verdict, &confirmation).await;
     }
@@ -155,8 +164,8 @@ async fn resolve(context: &mut Context, args: Resolve) -> Result<u8, Failure> {
     let resolution = Resolution {
         noun: "migration",
         program: "bin/migrate",
-        now: known.map(crate::render::migration_line).collect(),
-        next: after_verdict(&now, &service, &release, verdict),
+        current_state: matching.map(crate::render::migration_line).collect(),
+        next: next_step(&statuses, &service, &release, verdict),
         service,
         release,
         verdict,
@@ -165,10 +174,15 @@ async fn resolve(context: &mut Context, args: Resolve) -> Result<u8, Failure> {
     resolution.record(context, &confirmation).await
 }
 
-fn after_verdict(now: &[ServiceStatus], service: &ServiceName, release: &str, verdict: Verdict) -> String {
-    let is_quarantined = now.iter().flat_map(|now| &now.quarantine).any(|entry| entry.release == release);
-    let is_active =
-        now.iter().filter_map(|now| now.active.as_ref()?.target.as_ref()).any(|to| to.id == release);
+fn next_step(statuses: &[ServiceStatus], service: &ServiceName, release: &str, verdict: Verdict) -> String {
+    let is_quarantined = statuses
+        .iter()
+        .flat_map(|service_status| &service_status.quarantine)
+        .any(|entry| entry.release == release);
+    let is_active = statuses
+        .iter()
+        .filter_map(|service_status| service_status.active.as_ref()?.target.as_ref())
+        .any(|to| to.id == release);
     match verdict {
         Verdict::Retry if is_quarantined => format!(
             "it is still quarantined: run `deployinator quarantine lift {release} --service {service} --reason WHY`, then {}",
@@ -187,7 +201,7 @@ async fn resolve_contract(
     verdict: args::Verdict,
     confirmation: &OverrideArgs,
 ) -> Result<u8, Failure> {
-    // The contract may belong to a partner of the named service.
+    // The contract may belong to another service that shares the named service's database.
     let service: ServiceName = contract.service.parse().map_err(|error| lookup::invalid_id(&error))?;
     let (verdict, risk) = match verdict {
         args::Verdict::Succeeded => (
@@ -205,7 +219,7 @@ async fn resolve_contract(
     let resolution = Resolution {
         noun: "contract",
         program: "bin/contract",
-        now: vec![crate::render::contract_line(contract)],
+        current_state: vec![crate::render::contract_line(contract)],
         next: format!("check its state: `deployinator schema show {service}`"),
         release: contract.release.clone(),
         service,
@@ -222,28 +236,29 @@ struct Resolution {
     verdict: Verdict,
     noun: &'static str,
     program: &'static str,
-    now: Vec<String>,
+    current_state: Vec<String>,
     risk: &'static str,
     next: String,
 }
 
 impl Resolution {
     async fn record(self, context: &mut Context, confirmation: &OverrideArgs) -> Result<u8, Failure> {
-        let Self { service, release, verdict, noun, program, now, risk, next } = self;
+        let Self { service, release, verdict, noun, program, current_state, risk, next } = self;
         let result = if verdict == Verdict::Retry { "to be retried".to_owned() } else { verdict.to_string() };
         let subject = format!("the {noun} of {release} of {service} as {result}");
-        let assumes = format!("you have checked what {program} did");
-        Override { action: format!("mark {subject}"), now, assumes, risk: risk.into() }
+        let assumption = format!("you have checked what {program} did");
+        Override { action: format!("mark {subject}"), current_state, assumption, risk: risk.into() }
             .confirm(confirmation.yes)?;
-        let resolved = ResolveMigrationRequest {
+        let request = ResolveMigrationRequest {
             service: service.to_string(),
             by: Some(confirmation.operator().into()),
             release: release.clone(),
             verdict: verdict.into(),
         };
-        let revision = context.client.operate(Operation::ResolveMigration(resolved)).await?;
-        let done =
-            Done::of("migration resolve", service, revision).line(format!("marked {subject}")).next(next);
+        let revision = context.client.operate(Operation::ResolveMigration(request)).await?;
+        let done = Done::for_service("migration resolve", service, revision)
+            .line(format!("marked {subject}"))
+            .next(next);
         context.printer.done(&Done { release: Some(release), ..done });
         Ok(0)
     }

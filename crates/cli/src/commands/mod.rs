@@ -182,7 +182,7 @@ fn check_quorum(status: &StatusResponse, action: &str) -> Result<(), Failure> {
         return Ok(());
     }
     let text = format!("{action}: no quorum: {}", status.stale_reason);
-    Err(Failure::new(Exit::Unavailable, text, Some(&api::refusal::without_majority(&status.missing))))
+    Err(Failure::new(Exit::Unavailable, text, Some(&api::refusal::no_quorum_hint(&status.missing))))
 }
 
 fn into_service(status: StatusResponse, service: &ServiceName) -> Option<ServiceStatus> {
@@ -190,9 +190,9 @@ fn into_service(status: StatusResponse, service: &ServiceName) -> Option<Service
 }
 
 /// Returns the precondition that ties a request to this status, or `None` below fleet level 3.
-fn basis(status: &StatusResponse, service: &ServiceName) -> Option<Basis> {
+fn precondition(status: &StatusResponse, service: &ServiceName) -> Option<Basis> {
     let active = status.service(service.as_str())?.active.as_ref().map(|active| active.id);
-    (LEVEL_3 <= status.fleet_level).then_some(Basis { revision: status.revision, active })
+    (status.fleet_level >= LEVEL_3).then_some(Basis { revision: status.revision, active })
 }
 
 fn operator(by: OperatorArgs) -> Operator {

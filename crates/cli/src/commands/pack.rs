@@ -7,7 +7,7 @@ use std::{
 };
 
 use api::Exit;
-use ports::{fault::Chain, store::NotARelease};
+use ports::{fault::Chain, store::ResolveSourceError};
 
 use super::{
     Context,
@@ -50,13 +50,13 @@ pub(super) async fn run(context: &mut Context, args: &Pack) -> Result<u8, Failur
     source.check_commands(&format!("pack {}", args.dir.display()))?;
     source.warnings(None).iter().for_each(|warning| render::warn(warning));
     let archived = scratch::with_cleanup(async {
-        // Write to a temporary name, so that a partial archive never has the final one.
+        // Write to a temporary file, so that a partial archive never appears under the final name.
         let scratch = Scratch::inside(or_current_dir(&folder)).map_err(write_error(&folder))?;
         let draft = scratch.path().join("archive");
         let file = File::create(&draft).map_err(write_error(&draft))?;
         let packed = scratch::blocking(move || write_archive(&source, file)).await?;
-        let own = || format!("{}-{}.tar.zst", stem(&root), packed.sha256);
-        let path = folder.join(name.map_or_else(|| own().into(), PathBuf::from));
+        let default_name = || format!("{}-{}.tar.zst", stem(&root), packed.sha256);
+        let path = folder.join(name.map_or_else(|| default_name().into(), PathBuf::from));
         fs::rename(&draft, &path).map_err(write_error(&path))?;
         Ok::<_, Failure>(PackResult { path, packed })
     })
@@ -67,23 +67,24 @@ pub(super) async fn run(context: &mut Context, args: &Pack) -> Result<u8, Failur
 
 fn write_archive(source: &Folder, to: File) -> Result<dirstore::Packed, Failure> {
     let mut meter = ProgressMeter::begin();
-    let include = |path: &Path, found: &Metadata| source.includes(path, found);
-    let packed =
-        dirstore::pack(source.root(), &include, BufWriter::new(to), |so_far| meter.show("packed", so_far));
+    let include = |path: &Path, metadata: &Metadata| source.includes(path, metadata);
+    let packed = dirstore::pack(source.root(), &include, BufWriter::new(to), |progress| {
+        meter.show("packed", progress);
+    });
     drop(meter);
     let packed = packed.map_err(failure)?;
     source.changes().iter().for_each(|changes| render::warn(changes));
     Ok(packed)
 }
 
-fn failure(error: NotARelease) -> Failure {
+fn failure(error: ResolveSourceError) -> Failure {
     match error {
-        NotARelease::Invalid { source_name, problem, next } => Failure::new(
+        ResolveSourceError::Invalid { source_name, problem, next } => Failure::new(
             Exit::Rejected,
             format!("pack {source_name}: {problem}"),
             Some(&format!("{next}; {HOW_TO_EXCLUDE}")),
         ),
-        NotARelease::Fault(fault) => Failure::new(Exit::Failed, Chain(&fault).to_string(), None),
+        ResolveSourceError::Fault(fault) => Failure::new(Exit::Failed, Chain(&fault).to_string(), None),
     }
 }
 

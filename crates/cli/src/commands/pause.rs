@@ -35,15 +35,15 @@ async fn pause(
     let by = Some(operator(args.by.clone()).into());
     let pause = Operation::Pause(PauseRequest { service: service.to_string(), by });
     let revision = context.client.operate(pause).await?;
-    let now = context.try_status(&service).await;
-    let active = now.as_ref().and_then(|now| now.active.as_ref());
+    let status = context.try_status(&service).await;
+    let active = status.as_ref().and_then(|status| status.active.as_ref());
     let text = match active {
         Some(active) => format!("paused {} of {service} while {}", RolloutId(active.id), active.state()),
         None => format!("paused the rollout of {service}"),
     };
-    let mut done = Done::of("pause", service.clone(), revision).line(text);
+    let mut done = Done::for_service("pause", service.clone(), revision).line(text);
     done.rollout = active.map(|active| RolloutId(active.id));
-    for line in now.iter().flat_map(describe_effect) {
+    for line in status.iter().flat_map(describe_effect) {
         done = done.line(line);
     }
     let continues = |other: &ServiceStatus| {
@@ -59,7 +59,7 @@ async fn pause(
         ));
     }
     let mut next = format!("to continue: `deployinator resume --service {service}`");
-    if !active.is_some_and(api::v1::Rollout::goes_back) {
+    if !active.is_some_and(api::v1::Rollout::is_rollback) {
         next += &format!("; or to roll back: `deployinator abort --service {service}`");
     }
     context.printer.done(&done.next(next));
@@ -67,9 +67,9 @@ async fn pause(
 }
 
 /// Describes the effect of the pause on the hosts.
-fn describe_effect(now: &ServiceStatus) -> Vec<String> {
+fn describe_effect(status: &ServiceStatus) -> Vec<String> {
     let mut lines = vec!["its deadlines are suspended, and no other host starts updating".to_owned()];
-    let changing: Vec<String> = now
+    let changing: Vec<String> = status
         .hosts
         .iter()
         .filter_map(|host| Some(format!("{} ({})", host.host, host_phase(host.change.as_ref()?.phase))))
@@ -77,9 +77,9 @@ fn describe_effect(now: &ServiceStatus) -> Vec<String> {
     if !changing.is_empty() {
         lines.push(format!("these hosts finish or roll back their current change: {}", changing.join(", ")));
     }
-    if let Some(active) = &now.active {
+    if let Some(active) = &status.active {
         let changed = hosts_in_state(active, PartState::Changed);
-        if 0 < changed {
+        if changed > 0 {
             lines.push(format!("{changed} of {} hosts stay on the new release", total_hosts(active)));
         }
     }

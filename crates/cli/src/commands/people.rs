@@ -1,4 +1,4 @@
-//! `people`: adds, removes and lists the people of a fleet from `setup`.
+//! `people`: adds, removes and lists the people of a fleet that `setup` created.
 
 mod join;
 
@@ -30,7 +30,7 @@ use crate::{
     render::{Done, warn},
 };
 
-const OTHERWISE: &str = "otherwise edit `people` on the hosts, as the guide's page on access describes";
+const FALLBACK_HINT: &str = "otherwise edit `people` on the hosts, as the guide's page on access describes";
 
 pub(super) async fn run(context: &mut Context, args: People) -> Result<u8, Failure> {
     match args {
@@ -43,7 +43,7 @@ pub(super) async fn run(context: &mut Context, args: People) -> Result<u8, Failu
 
 async fn add(context: &mut Context, args: &AddPerson) -> Result<u8, Failure> {
     let AddPerson { name, key, ssh, .. } = args;
-    let session = session::existing(context, ssh, OTHERWISE).await?;
+    let session = session::existing(context, ssh, FALLBACK_HINT).await?;
     let edits = plan_addition(&session, args).await.map_err(unchanged)?;
     let folder = session.local.certificates(Kind::Person).join(name.as_str());
     let replaced = stored_key(&folder).filter(|old| key.is_some_and(|new| new != *old));
@@ -129,7 +129,7 @@ async fn plan_addition(session: &Session, args: &AddPerson) -> Result<Vec<Edit>,
         return refuse(format!("{name} is banned"), &next);
     }
     let hosts = session.select(&[])?;
-    if key.is_none() && stored(&folder).is_none() && !hosts.iter().any(|host| knows(host, name)) {
+    if key.is_none() && stored(&folder).is_none() && !hosts.iter().any(|host| has_person(host, name)) {
         let next = format!(
             "ask them to run `deployinator people join`, and pass the key that it prints as `--key`. For a CI job, first \
              create a key here: `deployinator ca person {name}`"
@@ -172,13 +172,13 @@ async fn plan_addition(session: &Session, args: &AddPerson) -> Result<Vec<Edit>,
     Ok(edits)
 }
 
-/// The services of the new role. Empty means all.
+/// The services to which the person's new role is limited. Empty means all.
 fn scope(hosts: &[Host], args: &AddPerson) -> Result<BTreeSet<model::ServiceName>, Failure> {
     if args.all_services || !args.services.is_empty() {
         return Ok(args.services.iter().cloned().collect());
     }
     if let Some(host) =
-        hosts.iter().find(|host| knows(host, &args.name) && person(host, &args.name).is_none())
+        hosts.iter().find(|host| has_person(host, &args.name) && person(host, &args.name).is_none())
     {
         let cause = format!("the present rights of {} cannot be read", args.name);
         return Err(host.refusal(&cause, "add --service SERVICE, or --all-services"));
@@ -206,11 +206,11 @@ fn find_ban<'b>(bans: &'b [v1::Ban], name: &str) -> Option<&'b v1::Ban> {
     bans.iter().find(|ban| ban.kind == "person" && ban.name == name)
 }
 
-fn knows(host: &Host, name: &HostId) -> bool {
+fn has_person(host: &Host, name: &HostId) -> bool {
     host.facts.files.value(&["people", name.as_str()]).is_some()
 }
 
-/// The user's own files that have an entry for the person.
+/// Lists the user-written configuration files that also have an entry for the person.
 fn other_files(Edit { after, .. }: &Edit, name: &HostId) -> String {
     let has_entry = |file: &&String| {
         **file != files::person_file(name) && after.only(file).value(&["people", name.as_str()]).is_some()
@@ -233,10 +233,10 @@ async fn remove(context: &mut Context, RemovePerson { name, by, ssh }: RemovePer
     let bans = session.client.bans().await?;
     let is_banned = find_ban(&bans.bans, name.as_str()).is_some();
     let has_certificate = stored(&session.local.certificates(Kind::Person).join(name.as_str())).is_some();
-    // Only the hosts can tell any other name from a typing error.
+    // For a name with neither a certificate nor a ban, only the hosts' files show whether it is a typo.
     let inspected = (!has_certificate && !is_banned).then(|| session.select(&[]));
     if let Some(Ok(hosts)) = &inspected
-        && !hosts.iter().any(|host| knows(host, &name))
+        && !hosts.iter().any(|host| has_person(host, &name))
     {
         let text = format!("fleet {} has no person named {name}", session.local.fleet);
         return Err(Failure::new(Exit::Rejected, text, Some("list them: `deployinator people list`")));
@@ -269,10 +269,12 @@ async fn remove(context: &mut Context, RemovePerson { name, by, ssh }: RemovePer
         Done::plain("people remove")
             .line(format!("{name} is banned, and removed from fleet {}", session.local.fleet))
     };
-    let left: BTreeSet<String> =
+    let leftover_files: BTreeSet<String> =
         edits.iter().map(|edit| other_files(edit, &name)).filter(|it| !it.is_empty()).collect();
     done.details.extend(
-        left.iter().map(|files| format!("your file {files} still names {name}; the ban applies anyway")),
+        leftover_files
+            .iter()
+            .map(|files| format!("your file {files} still names {name}; the ban applies anyway")),
     );
     let bans = session.client.bans().await.unwrap_or_default().bans;
     let pending = find_ban(&bans, name.as_str()).into_iter().flat_map(|ban| &ban.pending);
@@ -296,7 +298,7 @@ fn plan_removal(session: &Session, hosts: Vec<Host>, name: &HostId) -> Result<Ve
 }
 
 async fn list(context: &mut Context, ssh: &SshArgs) -> Result<u8, Failure> {
-    let session = session::existing(context, ssh, OTHERWISE).await?;
+    let session = session::existing(context, ssh, FALLBACK_HINT).await?;
     let hosts = session.select(&[])?;
     let mut entries: BTreeMap<(String, String), Vec<HostId>> = BTreeMap::new();
     for host in &hosts {
@@ -317,11 +319,11 @@ async fn list(context: &mut Context, ssh: &SshArgs) -> Result<u8, Failure> {
     }
     let bans = session.client.bans().await.unwrap_or_default().bans;
     let mut done = Done::plain("people list").line(format!("people of fleet {}", session.local.fleet));
-    for ((name, role), on) in entries {
+    for ((name, role), host_names) in entries {
         let expiry = stored(&session.local.certificates(Kind::Person).join(&name))
             .and_then(|pem| Expiry::of_pem(&pem));
         let notes = [
-            (on.len() < hosts.len()).then(|| format!("only on {}", provision::join(&on))),
+            (host_names.len() < hosts.len()).then(|| format!("only on {}", provision::join(&host_names))),
             find_ban(&bans, &name).map(|_| "banned".to_owned()),
             expiry.map(|expiry| format!("certificate until {}", expiry.date())),
         ];

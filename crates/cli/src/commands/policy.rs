@@ -37,7 +37,7 @@ async fn set(context: &mut Context, args: PolicySet) -> Result<u8, Failure> {
     fleet_level::require(context, fleet_level::policy_feature(&file.policy)).await?;
     let services = context.services(args.service_arg.name()).await?;
     file.confirm_removals(context, &services, !args.yes).await?;
-    file.check_pace(context, &services).await?;
+    file.check_after_canary(context, &services).await?;
     for_each(&services, async |service| set_for(context, service, &file.policy, &args).await).await
 }
 
@@ -51,11 +51,15 @@ async fn set_for(
     let policy = policy.clone().into();
     let before = context.try_status(&service).await;
     let changes = before.map(|before| render::changes(&before.effective_policy(), &policy));
-    let (by, policy) = (Some(operator(args.by.clone()).into()), Some(policy));
+    let by = Some(operator(args.by.clone()).into());
+    let policy = Some(policy);
     let set = Operation::SetPolicy(SetPolicyRequest { service: service.to_string(), by, policy });
     let revision = context.client.operate(set).await?;
-    let rollout =
-        context.try_status(&service).await.and_then(|now| now.active).map(|active| RolloutId(active.id));
+    let rollout = context
+        .try_status(&service)
+        .await
+        .and_then(|status| status.active)
+        .map(|active| RolloutId(active.id));
     let text = match rollout {
         Some(rollout) => {
             format!("set the policy of {service}; it also applies to {rollout}, which is in progress")
@@ -63,7 +67,8 @@ async fn set_for(
         None => format!("set the policy of {service}; it applies from the next rollout"),
     };
     let next = format!("review it: `deployinator policy show --service {service}`");
-    let mut done = Done { rollout, ..Done::of("policy set", service, revision).line(text).next(next) };
+    let mut done =
+        Done { rollout, ..Done::for_service("policy set", service, revision).line(text).next(next) };
     match changes.as_deref() {
         Some([]) => done = done.line("the policy is unchanged"),
         changes => done.details.extend(changes.into_iter().flatten().cloned()),
@@ -79,34 +84,36 @@ pub(super) struct PolicyFile {
     /// The file has no keys, as after a failed `policy show > FILE`.
     is_empty: bool,
     is_stdin: bool,
-    sets_pace: bool,
+    sets_after_canary: bool,
 }
 
 impl PolicyFile {
     /// Reports all of the file's errors at once, and warns of likely mistakes.
     pub(super) fn read(path: &Path) -> Result<Self, Failure> {
-        let named =
+        let source_name =
             if input::is_stdin(path) { "standard input".to_owned() } else { path.display().to_string() };
-        let text = input::text(path)
-            .map_err(|why| Failure::new(Exit::Usage, format!("read the policy {named}: {why}"), None))?;
+        let text = input::text(path).map_err(|why| {
+            Failure::new(Exit::Usage, format!("read the policy {source_name}: {why}"), None)
+        })?;
         let is_empty = text.lines().map(str::trim).all(|line| line.is_empty() || line.starts_with('#'));
         if is_empty {
-            render::warn(&format!("the policy {named} is empty: every key is reset to its default"));
+            render::warn(&format!("the policy {source_name} is empty: every key is reset to its default"));
         }
-        let policy = config::policy(&text, &named).map_err(|problems| {
+        let policy = config::policy(&text, &source_name).map_err(|problems| {
             let problems: Vec<String> = problems.iter().map(ToString::to_string).collect();
             let next = "edit a copy of the current policy, which has every key: `deployinator policy show`";
             Failure::new(Exit::Usage, problems.join("\n  "), Some(next))
         })?;
         for warning in config::window_warnings(&policy).into_iter().chain(config::lasting_warnings(&policy)) {
-            render::warn(&format!("{named}: {warning}"));
+            render::warn(&format!("{source_name}: {warning}"));
         }
-        let sets_pace = text.lines().any(|line| line.trim_start().starts_with("after_canary"));
-        Ok(Self { policy, is_empty, sets_pace, is_stdin: input::is_stdin(path) })
+        let sets_after_canary = text.lines().any(|line| line.trim_start().starts_with("after_canary"));
+        Ok(Self { policy, is_empty, sets_after_canary, is_stdin: input::is_stdin(path) })
     }
 
-    /// Refuses `after_canary` below its fleet level, and warns if the file drops the value that `setup` has set.
-    pub(super) async fn check_pace(
+    /// Refuses `after_canary` if the fleet level is too low for it. Warns if the file omits the key, and would thereby
+    /// reset the value that `setup` has set.
+    pub(super) async fn check_after_canary(
         &self,
         context: &Context,
         services: &[ServiceName],
@@ -118,7 +125,7 @@ impl PolicyFile {
                 "the policy key after_canary",
             );
         }
-        for service in services.iter().filter(|_| !self.sets_pace) {
+        for service in services.iter().filter(|_| !self.sets_after_canary) {
             let status = context.try_status(service).await;
             if status.is_some_and(|it| it.effective_policy().after_canary() == AfterCanary::Together) {
                 render::warn(&format!(
@@ -148,7 +155,7 @@ impl PolicyFile {
             let removed: Vec<String> = gates.chain(alarms).collect();
             if !removed.is_empty() {
                 let text = format!("the empty policy removes from {service}: {}", removed.join(", "));
-                render::warn(&model::output::neutral(&text));
+                render::warn(&model::output::sanitize(&text));
                 removes_any = true;
             }
         }

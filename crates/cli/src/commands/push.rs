@@ -48,11 +48,13 @@ pub(super) async fn run(context: &mut Context, args: Push) -> Result<u8, Failure
         (Some(fleet), _) => {
             Origin::Fleet(Promotion::find(context, fleet, &args.services.names()).await?.into())
         }
-        (None, typed) => {
-            Origin::Typed { source: checked_source(&args, &typed.clone().unwrap_or_default())?, opened: None }
-        }
+        (None, path) => Origin::Argument {
+            source: checked_source(&args, &path.clone().unwrap_or_default())?,
+            opened: None,
+        },
     };
-    // Handling signals delays them while the output is blocked, so do it only if there will be scratch files.
+    // With a signal handler, Ctrl-C is delayed while a write to the output blocks. So install the handler only if
+    // there will be scratch files to clean up.
     let needs_scratch =
         origin.source().is_some_and(|source| !matches!(source.kind, SourceKind::Directory | SourceKind::Url));
     let pushing = check_and_push(context, args, origin);
@@ -63,7 +65,7 @@ pub(super) async fn run(context: &mut Context, args: Push) -> Result<u8, Failure
 /// Where the release comes from.
 enum Origin {
     /// The command's argument. `opened` is its release, if that had to be read to choose the services.
-    Typed {
+    Argument {
         source: Source,
         opened: Option<Local>,
     },
@@ -72,7 +74,7 @@ enum Origin {
 
 impl Origin {
     fn source(&self) -> Option<&Source> {
-        if let Self::Typed { source, .. } = self { Some(source) } else { None }
+        if let Self::Argument { source, .. } = self { Some(source) } else { None }
     }
 }
 
@@ -81,12 +83,13 @@ async fn check_and_push(context: &mut Context, args: Push, mut origin: Origin) -
     let services = services::choose(context, &args, &mut origin).await?;
     let is_local = |source: &Source| matches!(source.kind, SourceKind::Image(_)) || source.path().exists();
     if (args.no_upload || !origin.source().is_some_and(is_local)) && args.rename_from.is_none() {
-        // This machine does not read the release, and the fleet accepts any that has no name.
+        // This machine does not read the release, and the fleet accepts any release without an application name. So
+        // check the services against the project in the current directory.
         application::check_named(&context.client, &services).await?;
     }
     if let Some(file) = &file {
         file.confirm_removals(context, &services, !args.dry_run).await?;
-        file.check_pace(context, &services).await?;
+        file.check_after_canary(context, &services).await?;
     }
     let policy = file.map(|file| file.policy);
     let feature = fleet_level::push_feature(&args, &services, origin.source(), policy.as_ref());
@@ -109,14 +112,16 @@ async fn deliver_and_push(
 ) -> Result<u8, Failure> {
     let environment = |name: &str| std::env::var(name).ok();
     let (source, mut delivery, provenance) = match origin {
-        Origin::Typed { source, opened } => {
+        Origin::Argument { source, opened } => {
             let mut provenance = provenance::resolve(args.from.clone(), environment);
-            let detects = args.from.git_rev.is_none() && provenance.git_rev.is_empty();
-            // Read it first, because the user may go on working during a long upload.
-            let checked_out = if detects { checkout::revision(&source, &args.exclude).await } else { None };
+            let detect_revision = args.from.git_rev.is_none() && provenance.git_rev.is_empty();
+            // Read the commit before the upload, because the user may change the checkout while a long upload runs.
+            let checked_out =
+                if detect_revision { checkout::revision(&source, &args.exclude).await } else { None };
             let delivery = upload::deliver(&context.client, services, &source, opened, &args).await?;
-            if detects && !args.no_upload {
-                provenance.git_rev = provenance::detected(&delivery, checked_out).await.unwrap_or_default();
+            if detect_revision && !args.no_upload {
+                provenance.git_rev =
+                    provenance::detect_revision(&delivery, checked_out).await.unwrap_or_default();
             } else if args.from.git_rev.is_none() {
                 provenance::warn_if_label_differs(&delivery, &provenance.git_rev);
             }
@@ -155,7 +160,7 @@ async fn deliver_and_push(
         return Ok(preview.exit());
     }
     let changes = policy_changes(context, services, push.policy.as_ref()).await;
-    let mut confirmed = admission::confirm_first_name(&context.client, services, &push).await?;
+    let mut confirmed = admission::confirm_naming(&context.client, services, &push).await?;
     confirmed.extend(confirm_dropped_folders(context, services, &push).await?);
     let mut pushed = context.client.push(push).await.map_err(|error| delivery.explain(&source, error))?;
     pushed.warnings.retain(|warning| !confirmed.contains(warning));
@@ -191,7 +196,8 @@ async fn deliver_and_push(
     Ok(code)
 }
 
-/// On a terminal, asks before a push that leaves persistent data behind. Returns the warnings that it has shown.
+/// On a terminal, asks for confirmation if the new release no longer uses a persistent folder. Returns the warnings
+/// that were shown.
 async fn confirm_dropped_folders(
     context: &Context,
     services: &[ServiceName],
@@ -203,7 +209,7 @@ async fn confirm_dropped_folders(
     let warnings = context.client.preview_push(push.clone()).await?.data_warnings;
     if !warnings.is_empty() {
         warnings.iter().for_each(|warning| render::warn(warning));
-        // A signal must still remove the scratch files.
+        // Prompt on another thread, so that Ctrl-C at the prompt still removes the scratch files.
         scratch::blocking(|| confirm::prompt("push")).await?;
     }
     Ok(warnings)
@@ -224,12 +230,12 @@ async fn has_persistent_folders(context: &Context, services: &[ServiceName]) -> 
 }
 
 /// Resolves the source argument, and warns about likely mistakes.
-fn checked_source(args: &Push, typed: &Path) -> Result<Source, Failure> {
-    if input::is_stdin(typed) && args.policy.as_deref().is_some_and(input::is_stdin) {
+fn checked_source(args: &Push, path: &Path) -> Result<Source, Failure> {
+    if input::is_stdin(path) && args.policy.as_deref().is_some_and(input::is_stdin) {
         let text = "push: release and policy cannot both be on standard input";
         return Err(Failure::new(Exit::Usage, text, Some("pass one of them as a file")));
     }
-    let source = source::resolve(typed, args.sha256.as_deref())?;
+    let source = source::resolve(path, args.sha256.as_deref())?;
     if model::output::has_token(&source.name) {
         crate::render::warn(
             "the address has a token in its query. The token is hidden in output, but every voter stores \
@@ -247,14 +253,14 @@ fn checked_source(args: &Push, typed: &Path) -> Result<Source, Failure> {
     Ok(source)
 }
 
-/// One line for each key that the push will change.
+/// One line for each policy key that the push will change.
 async fn policy_changes(context: &Context, services: &[ServiceName], policy: Option<&Policy>) -> Vec<String> {
     let mut lines = Vec::new();
     for service in services {
         if let Some(policy) = policy
-            && let Some(now) = context.try_status(service).await
+            && let Some(status) = context.try_status(service).await
         {
-            let changes = render::changes(&now.effective_policy(), policy);
+            let changes = render::changes(&status.effective_policy(), policy);
             lines.extend(changes.iter().map(|change| format!("policy of {service}: {change}")));
         }
     }
@@ -264,15 +270,17 @@ async fn policy_changes(context: &Context, services: &[ServiceName], policy: Opt
 /// Waits until an agent has downloaded the archive, which it needs to determine the release id.
 async fn wait_for_fetch(context: &Context, service: &ServiceName, source: &str) -> Result<(), Failure> {
     let mut meter = ProgressMeter::begin();
-    let (mut max_bytes, mut since) = (0, Instant::now());
-    while let Some(so_far) = context.client.fetch(service, source).await? {
-        let (bytes_done, bytes) = (so_far.bytes_done, so_far.bytes);
+    let mut max_bytes = 0;
+    let mut since = Instant::now();
+    while let Some(progress) = context.client.fetch(service, source).await? {
+        let bytes_done = progress.bytes_done;
+        let bytes = progress.bytes;
         meter.show("an agent has fetched", StageProgress { bytes_done, bytes, ..Default::default() });
-        if max_bytes < so_far.bytes_done {
-            (max_bytes, since) = (so_far.bytes_done, Instant::now());
+        if max_bytes < progress.bytes_done {
+            (max_bytes, since) = (progress.bytes_done, Instant::now());
         }
         // Without this limit, agents could take turns starting the download and failing, indefinitely.
-        if FETCH_STALL_TIMEOUT < since.elapsed() {
+        if since.elapsed() > FETCH_STALL_TIMEOUT {
             let next = "push again with a single --agent to see the cause";
             return Err(Failure::new(
                 Exit::Unavailable,

@@ -14,7 +14,7 @@ use super::{
 use crate::{
     args::{Quarantine, QuarantineAdd, QuarantineLift, ServiceFilter},
     failure::Failure,
-    render::{Done, some_of},
+    render::{Done, join_truncated},
 };
 
 /// Maximum number of hosts to list in a message.
@@ -47,19 +47,25 @@ async fn list(context: &mut Context, args: ServiceFilter) -> Result<u8, Failure>
 async fn add(context: &mut Context, service: ServiceName, args: &QuarantineAdd) -> Result<u8, Failure> {
     let status = context.client.status(Some(&service)).await?;
     fleet_level::check(&status, "adding a quarantine")?;
-    let (now, history) = (status.service(service.as_str()), context.client.history(&service, 0).await?);
+    let service_status = status.service(service.as_str());
+    let history = context.client.history(&service, 0).await?;
     let action = format!("quarantine a release of {service}");
     let hint = format!("list past releases: `deployinator history {service}`");
-    let found =
-        lookup::known_releases(now, &history, &resolve_if_path(args.release.clone()), &action, &hint)?;
+    let found = lookup::known_releases(
+        service_status,
+        &history,
+        &resolve_if_path(args.release.clone()),
+        &action,
+        &hint,
+    )?;
     let release = lookup::only(&found, &args.release, &action)?.id.clone();
     let revision = request(context, &service, &release, operator(args.by.clone())).await?;
-    let mut done = Done::of("quarantine add", service.clone(), revision)
+    let mut done = Done::for_service("quarantine add", service.clone(), revision)
         .line(format!("{release} of {service} is quarantined: no push, rollback or new host uses it"))
         .next(format!(
             "to undo this: `deployinator quarantine lift {release} --service {service} --reason WHY`"
         ));
-    let hosts = now.into_iter().flat_map(|now| &now.hosts);
+    let hosts = service_status.into_iter().flat_map(|service_status| &service_status.hosts);
     let running: Vec<_> = hosts
         .filter(|host| host.current.as_ref().is_some_and(|current| current.id == release))
         .map(|it| &it.host)
@@ -67,7 +73,7 @@ async fn add(context: &mut Context, service: ServiceName, args: &QuarantineAdd) 
     if !running.is_empty() {
         done = done.line(format!(
             "it stays on {} until another release replaces it",
-            some_of(&running, HOSTS_SHOWN)
+            join_truncated(&running, HOSTS_SHOWN)
         ));
     }
     context.printer.done(&Done { release: Some(release), ..done });
@@ -95,8 +101,8 @@ async fn lift(
     args: &QuarantineLift,
 ) -> Result<u8, Failure> {
     let QuarantineLift { release, confirmation, .. } = args;
-    let now = super::into_service(context.client.status(Some(&service)).await?, &service);
-    let quarantined = || now.iter().flat_map(|now| &now.quarantine);
+    let service_status = super::into_service(context.client.status(Some(&service)).await?, &service);
+    let quarantined = || service_status.iter().flat_map(|service_status| &service_status.quarantine);
     let hint = "list the quarantined releases of all services: `deployinator quarantine list`";
     let action = format!("lift a quarantine of {service}");
     let release =
@@ -104,8 +110,10 @@ async fn lift(
     let quarantined = quarantined().filter(|quarantined| quarantined.release == release);
     Override {
         action: format!("lift the quarantine of {release} of {service}"),
-        now: quarantined.map(|quarantined| format!("quarantined: {}", quarantined.reason)).collect(),
-        assumes: "the cause of the failure is fixed".into(),
+        current_state: quarantined
+            .map(|quarantined| format!("quarantined: {}", quarantined.reason))
+            .collect(),
+        assumption: "the cause of the failure is fixed".into(),
         risk: "this release failed before; it can be pushed, rolled back to and started on new hosts again"
             .into(),
     }
@@ -131,7 +139,7 @@ async fn lift(
             format!("push it again, or resume a halted rollout: `deployinator resume --service {service}`")
         }
     };
-    let done = Done::of("quarantine release", service, revision).line(text).next(next);
+    let done = Done::for_service("quarantine release", service, revision).line(text).next(next);
     context.printer.done(&Done { release: Some(release), ..done });
     Ok(0)
 }

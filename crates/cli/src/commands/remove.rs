@@ -1,4 +1,4 @@
-//! `remove`: takes services off some hosts, or out of the fleet. A repeated command resumes an interrupted one.
+//! `remove`: takes services off some hosts, or out of the fleet. After an interruption, running it again resumes.
 
 mod over_ssh;
 mod plan;
@@ -56,12 +56,12 @@ pub(super) async fn run(context: &mut Context, args: &Remove) -> Result<u8, Fail
         let text = format!("{action}: the fleet has changed meanwhile, so nothing was removed");
         return Err(Failure::new(Exit::Rejected, text, Some("run the same command again")));
     }
-    let work = Box::pin(carry_out(context, &plan, managed.as_mut()));
+    let work = Box::pin(execute(context, &plan, managed.as_mut()));
     let done = until_interrupted(work, scratch::interrupted()).await?;
     context.finish(&done)
 }
 
-async fn carry_out(
+async fn execute(
     context: &mut Context,
     plan: &Plan<'_>,
     mut managed: Option<&mut ManagedHosts>,
@@ -76,7 +76,7 @@ async fn carry_out(
     done.services.clone_from(&args.services);
     let mut kept = delete(context, plan, &by).await?;
     if args.delete_data && args.services.len() > 1 && !kept.is_empty() {
-        // A host keeps a shared folder until the data of the other services is deleted.
+        // A host keeps a shared folder until the data of the other services is deleted, so run a second pass.
         kept = delete(context, plan, &by).await?;
     }
     done.details.extend(kept.iter().map(|it| format!("{} keeps {}", it.host, join(&it.kept))));
@@ -128,7 +128,8 @@ async fn delete(context: &mut Context, plan: &Plan<'_>, by: &Operator) -> Result
     Err(Failure::new(Exit::Failed, stuck.iter().map(describe).collect::<Vec<_>>().join("\n  "), None))
 }
 
-/// Hosts refresh their notices every few seconds. Until then, `status` would suggest this command again.
+/// Waits until no host reports leftovers of the services. Hosts refresh these notices only every few seconds, and
+/// until then `status` would suggest running `remove` again.
 async fn wait_for_notices(context: &Context, plan: &Plan<'_>) {
     let is_named = |status: StatusResponse| plan.args.services.iter().any(|it| plan.has_notice(&status, it));
     let deadline = Instant::now() + NOTICES_TIMEOUT;
@@ -137,7 +138,8 @@ async fn wait_for_notices(context: &Context, plan: &Plan<'_>) {
     }
 }
 
-/// Ctrl-C also ends `ssh`, which exits as if it had lost the connection. Only the signal tells the two apart.
+/// Runs `work` until Ctrl-C. That also ends `ssh`, which exits as if it had lost the connection. So after a failure,
+/// this waits briefly for the signal, to tell an interruption from a real error.
 async fn until_interrupted(
     work: impl Future<Output = Result<Done, Failure>>,
     interrupt: impl Future<Output = ()>,
@@ -157,7 +159,7 @@ async fn until_interrupted(
     }
 }
 
-/// Marks a failure that may follow a change. The exit code of a refusal would say that nothing has changed.
+/// Marks a failure as possibly leaving partial changes. Replaces `Exit::Rejected`, which means that nothing changed.
 fn resumable(failure: Failure) -> Failure {
     let exit = if failure.exit == Exit::Rejected { Exit::Failed } else { failure.exit };
     Failure { exit, ..incomplete(failure) }

@@ -20,7 +20,7 @@ pub(super) async fn run(context: &mut Context, args: Restart) -> Result<u8, Fail
     let services = context.services_where(args.service_arg.name(), is_running).await?;
     for (at, service) in services.iter().enumerate() {
         let result = restart(context, service.clone(), &args).await;
-        // Whatever has broken this service may break the next one too.
+        // Stop at the first failure, because its cause may break the next service too.
         if result != Ok(0) {
             warn_of_skipped(&services[at + 1..]);
             return result;

@@ -17,12 +17,12 @@ use crate::{args::RolloutControl, failure::Failure, render::Done};
 pub(super) async fn run(context: &mut Context, args: RolloutControl) -> Result<u8, Failure> {
     // One request resumes all services of a push.
     let mut pushes = BTreeSet::new();
-    let waits = |service: &ServiceStatus| {
+    let is_resumable = |service: &ServiceStatus| {
         in_progress(Some(service))
-            .find(|rollout| rollout.paused.is_some() || rollout.phase_word() == RolloutWord::Halted)
+            .find(|rollout| rollout.paused.is_some() || rollout.phase_kind() == RolloutWord::Halted)
             .is_some_and(|rollout| pushes.insert(rollout.id))
     };
-    let services = context.services_where(args.service_arg.name(), waits).await?;
+    let services = context.services_where(args.service_arg.name(), is_resumable).await?;
     for_each(&services, async |service| resume(context, service, &args).await).await
 }
 
@@ -31,8 +31,8 @@ async fn resume(context: &mut Context, service: ServiceName, args: &RolloutContr
     let resume = Operation::Resume(ResumeRequest { service: service.to_string(), by });
     let revision = context.client.operate(resume).await?;
     witness::remind(context, &service).await;
-    let now = context.try_status(&service).await;
-    let active = now.as_ref().and_then(|now| now.active.as_ref());
+    let status = context.try_status(&service).await;
+    let active = status.as_ref().and_then(|status| status.active.as_ref());
     let (text, rollout) = match active {
         Some(active) => {
             let rollout = RolloutId(active.id);
@@ -41,6 +41,8 @@ async fn resume(context: &mut Context, service: ServiceName, args: &RolloutContr
         None => (format!("resumed the rollout of {service}"), None),
     };
     let next = format!("follow it: `{}`", watch_command(&service, rollout));
-    context.printer.done(&Done { rollout, ..Done::of("resume", service, revision).line(text).next(next) });
+    context
+        .printer
+        .done(&Done { rollout, ..Done::for_service("resume", service, revision).line(text).next(next) });
     Ok(0)
 }

@@ -18,7 +18,7 @@ use model::{
 };
 
 use super::{
-    Context, basis, check_quorum, operator,
+    Context, check_quorum, operator, precondition,
     shared::{
         application, confirm, fleet_level,
         follow::{IfDown, report_and_follow},
@@ -49,7 +49,7 @@ pub(super) async fn run(context: &mut Context, args: Rollback) -> Result<u8, Fai
     if !dry_run {
         witness::check(context, &services[0], wait.witness).await?;
     }
-    // `--from` only promises that the service has left that release.
+    // With `--from`, success means only that the service has left that release, so an outage is just a warning.
     let if_down =
         if from.is_none() && !dry_run && wait.until().is_some() { IfDown::Fail } else { IfDown::Warn };
     let mut snapshot = Snapshot::read(context, &services).await?;
@@ -62,8 +62,8 @@ pub(super) async fn run(context: &mut Context, args: Rollback) -> Result<u8, Fai
     let mut request = RevertRequest {
         service: services[0].to_string(),
         also: services[1..].iter().map(ToString::to_string).collect(),
-        from: from.map(|typed| snapshot.resolve(&resolve_if_path(typed), true)).transpose()?,
-        to: to.map(|typed| snapshot.resolve(&resolve_if_path(typed), false)).transpose()?,
+        from: from.map(|input| snapshot.resolve(&resolve_if_path(input), true)).transpose()?,
+        to: to.map(|input| snapshot.resolve(&resolve_if_path(input), false)).transpose()?,
         quarantine,
         with_staged_secrets,
         urgent,
@@ -79,7 +79,7 @@ pub(super) async fn run(context: &mut Context, args: Rollback) -> Result<u8, Fai
                 let preview = context.client.preview_revert(&request).await;
                 if request.to.is_none() && preview.as_ref().is_err_and(|error| error.exit() == Exit::Rejected)
                 {
-                    snapshot.name_quarantined_targets();
+                    snapshot.warn_of_quarantined_targets();
                 }
                 Ok(preview?.plans)
             }
@@ -96,7 +96,7 @@ pub(super) async fn run(context: &mut Context, args: Rollback) -> Result<u8, Fai
             return snapshot.check_unchanged(&plans, if_down);
         }
         confirm_surprises(&mut plans, with_staged_secrets)?;
-        request.basis = basis(&snapshot.status, &services[0]);
+        request.basis = precondition(&snapshot.status, &services[0]);
         let result = match snapshot.is_legacy() {
             true => legacy::send(context, &snapshot, &request, &plans).await,
             false => context.client.revert(&request).await.map_err(Failure::from),
@@ -201,16 +201,17 @@ impl Snapshot {
     }
 
     /// Explains why a service with earlier releases has none to roll back to.
-    fn name_quarantined_targets(&self) {
+    fn warn_of_quarantined_targets(&self) {
         for (name, history) in &self.services {
-            let Some(now) = self.status.service(name.as_str()).filter(|it| it.rollback_target.is_none())
+            let Some(service_status) =
+                self.status.service(name.as_str()).filter(|it| it.rollback_target.is_none())
             else {
                 continue;
             };
             let completed =
                 || history.rollouts.iter().filter(|it| it.exit_code() == Some(0)).flat_map(|it| &it.target);
-            for Quarantine { release, reason, .. } in &now.quarantine {
-                if completed().any(|it| it.id == *release) && !now.rolled_back.contains(release) {
+            for Quarantine { release, reason, .. } in &service_status.quarantine {
+                if completed().any(|it| it.id == *release) && !service_status.rolled_back.contains(release) {
                     render::warn(&format!(
                         "skipping {release}, which is quarantined ({reason}). If it is good: `deployinator quarantine lift {release} --service {name} --reason WHY`"
                     ));
@@ -219,7 +220,7 @@ impl Snapshot {
         }
     }
 
-    /// Without `--wait`, nothing else would say that the rollback is blocked.
+    /// Warns of unreachable hosts. Without `--wait`, nothing else would say that they block the rollback.
     fn warn_of_unreachable_hosts(&self, services: &[ServiceName]) {
         let hosts =
             services.iter().filter_map(|name| self.status.service(name.as_str())).flat_map(|it| &it.hosts);
@@ -236,34 +237,37 @@ impl Snapshot {
     }
 
     /// Resolves `--from` or `--to` to an id. If a git revision has several builds, `--from` means the deployed one.
-    fn resolve(&self, typed: &str, is_from: bool) -> Result<String, Failure> {
+    fn resolve(&self, input: &str, is_from: bool) -> Result<String, Failure> {
         let (service, history) = &self.services[0];
-        let (now, action) = (self.status.service(service.as_str()), format!("roll back {service}"));
+        let service_status = self.status.service(service.as_str());
+        let action = format!("roll back {service}");
         let hint = format!("list past releases: `deployinator history {service}`");
-        let named = lookup::known_releases(now, history, typed, &action, &hint)?;
+        let matching = lookup::known_releases(service_status, history, input, &action, &hint)?;
         if !is_from {
-            return Ok(lookup::only(&named, typed, &action)?.id.clone());
+            return Ok(lookup::only(&matching, input, &action)?.id.clone());
         }
-        let mut in_use = now.into_iter().flat_map(|now| {
+        let mut in_use = service_status.into_iter().flat_map(|service_status| {
             let target = |has_begun| {
-                now.active
+                service_status
+                    .active
                     .iter()
-                    .filter(move |active| (0 < active.waves) == has_begun)
+                    .filter(move |active| (active.waves > 0) == has_begun)
                     .flat_map(|active| &active.target)
             };
             target(true)
-                .chain(&now.completed)
-                .chain(now.hosts.iter().flat_map(|host| &host.current))
+                .chain(&service_status.completed)
+                .chain(service_status.hosts.iter().flat_map(|host| &host.current))
                 .chain(target(false))
         });
         Ok(in_use
-            .find(|used| named.iter().any(|release| release.id == used.id))
-            .unwrap_or(named[0])
+            .find(|used| matching.iter().any(|release| release.id == used.id))
+            .unwrap_or(matching[0])
             .id
             .clone())
     }
 
-    /// The release that the request meant in this state. The fleet's preview may already reflect a later one.
+    /// The release that the request rolls back from, according to this snapshot. Computed locally, because the fleet's
+    /// preview may already reflect a later state.
     fn release_to_leave(&self, request: &RevertRequest) -> Option<String> {
         let plan = legacy::plan(self, request).ok()?.into_iter().next()?;
         if plan.action() != RevertAction::Join {
@@ -272,8 +276,9 @@ impl Snapshot {
         let (_, history) = self.services.iter().find(|(name, _)| name.as_str() == plan.service)?;
         let find = |id| history.rollouts.iter().find(|rollout| rollout.id == id);
         let rollback = find(plan.rollout?)?;
-        let left = if rollback.is_undo() { &find(rollback.followed().0)?.target } else { &rollback.before };
-        Some(left.as_ref()?.id.clone())
+        let source_release =
+            if rollback.is_undo() { &find(rollback.watched_id().0)?.target } else { &rollback.before };
+        Some(source_release.as_ref()?.id.clone())
     }
 
     /// Returns the new state if the request failed because a rollout has started or ended, and is safe to repeat.
@@ -285,13 +290,15 @@ impl Snapshot {
         is_plain: bool,
     ) -> Result<Self, Failure> {
         let service = &names[0];
-        let Some(before) = basis(&self.status, service).filter(|_| failure.exit == Exit::Rejected) else {
+        let Some(before) = precondition(&self.status, service).filter(|_| failure.exit == Exit::Rejected)
+        else {
             return Err(failure);
         };
-        let now = Self::read(context, names).await?;
+        let latest = Self::read(context, names).await?;
         let mut newer =
-            now.services[0].1.rollouts.iter().filter(|rollout| before.revision < rollout.id).peekable();
-        if newer.peek().is_none() && basis(&now.status, service).is_none_or(|now| now.active == before.active)
+            latest.services[0].1.rollouts.iter().filter(|rollout| before.revision < rollout.id).peekable();
+        if newer.peek().is_none()
+            && precondition(&latest.status, service).is_none_or(|current| current.active == before.active)
         {
             return Err(failure);
         }
@@ -303,6 +310,6 @@ impl Snapshot {
             let next = format!("check the new state before you retry: `deployinator status {service}`");
             return Err(Failure::new(Exit::Rejected, text, Some(&next)));
         }
-        Ok(now)
+        Ok(latest)
     }
 }

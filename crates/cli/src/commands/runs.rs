@@ -29,7 +29,7 @@ pub(super) async fn run(context: &mut Context, args: Runs) -> Result<u8, Failure
             let (service, client) = find(context, &services, &run).await?;
             let request = v1::ReadRunRequest { service: service.to_string(), run, follow };
             let mut output = client.read_run(request).await.map_err(run_hosts::failure)?;
-            exit_code(&run_console::print_while_read(&mut output, &service).await?)
+            exit_code(&run_console::print_until_closed(&mut output, &service).await?)
         }
         Runs::Stop { run, .. } => {
             let (service, client) = find(context, &services, &run).await?;

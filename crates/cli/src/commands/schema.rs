@@ -35,10 +35,10 @@ async fn set(context: &mut Context, args: SchemaSet) -> Result<u8, Failure> {
     if args.backup.is_some() {
         fleet_level::check_at_least(LEVEL_4, &status, "--backup")?;
     }
-    let now = into_service(status, &service).unwrap_or_default();
+    let current = into_service(status, &service).unwrap_or_default();
     let (prompt, request) = match args.backup {
-        Some(id) => to_backup(&now, id)?,
-        None => to_generation(context, &now, &args)?,
+        Some(id) => backup_request(&current, id)?,
+        None => generation_request(context, &current, &args)?,
     };
     prompt.confirm(args.confirmation.yes)?;
     let request = SetSchemaRequest {
@@ -48,15 +48,18 @@ async fn set(context: &mut Context, args: SchemaSet) -> Result<u8, Failure> {
     };
     let revision = context.client.operate(Operation::SetSchema(request)).await?;
     let after = context.client.status(None).await.unwrap_or_default();
-    let sharing = sharing(&now);
+    let database_services = database_services(&current);
     let steps = after
         .services
         .iter()
-        .filter(|it| LEVEL_4 <= after.fleet_level && !after.stale && sharing.contains(&it.service));
+        .filter(|it| after.fleet_level >= LEVEL_4 && !after.stale && database_services.contains(&it.service));
     let steps: Vec<String> =
-        steps.filter_map(|after| next_step(after, &now, args.backup.is_some())).collect();
-    let is_unproven =
-        now.database.iter().flat_map(|it| &it.backups).any(|it| Some(it.id) == args.backup && it.unproven);
+        steps.filter_map(|after| next_step(after, &current, args.backup.is_some())).collect();
+    let is_unproven = current
+        .database
+        .iter()
+        .flat_map(|it| &it.backups)
+        .any(|it| Some(it.id) == args.backup && it.unproven);
     let next = match steps.is_empty() {
         _ if is_unproven => format!(
             "no release is known to work with this backup; choose an earlier one: `deployinator schema show {service}`"
@@ -65,25 +68,29 @@ async fn set(context: &mut Context, args: SchemaSet) -> Result<u8, Failure> {
         false => steps.join("; then "),
     };
     context.printer.done(
-        &Done::of("schema set", service, revision)
+        &Done::for_service("schema set", service, revision)
             .line(prompt.action.replacen("record ", "recorded ", 1))
             .next(next),
     );
     Ok(0)
 }
 
-fn sharing(now: &ServiceStatus) -> Vec<String> {
-    [&now.service].into_iter().chain(now.database.iter().flat_map(|it| &it.partners)).cloned().collect()
+fn database_services(current: &ServiceStatus) -> Vec<String> {
+    [&current.service]
+        .into_iter()
+        .chain(current.database.iter().flat_map(|it| &it.partners))
+        .cloned()
+        .collect()
 }
 
 /// The command that brings a service back on the restored database. `before` is the named service's earlier state.
-fn next_step(now: &ServiceStatus, before: &ServiceStatus, is_listed: bool) -> Option<String> {
-    let name = &now.service;
-    let floor = |of: &ServiceStatus| of.database.as_ref().map_or(0, |database| database.floor);
-    let target = now.rollback_target.as_ref().filter(|target| floor(now) <= target.generation());
+fn next_step(current: &ServiceStatus, before: &ServiceStatus, has_backup_id: bool) -> Option<String> {
+    let name = &current.service;
+    let floor = |service: &ServiceStatus| service.database.as_ref().map_or(0, |database| database.floor);
+    let target = current.rollback_target.as_ref().filter(|target| floor(current) <= target.generation());
     let roll_back =
         |to: &Release| format!("roll {name} back: `deployinator rollback {name} --to {} --wait`", to.id);
-    if now.active.is_none() && now.is_ahead_of_database() {
+    if current.active.is_none() && current.is_ahead_of_database() {
         let push = || {
             format!(
                 "push a release, because no earlier one fits: `deployinator push RELEASE --service {name}`"
@@ -91,34 +98,39 @@ fn next_step(now: &ServiceStatus, before: &ServiceStatus, is_listed: bool) -> Op
         };
         return Some(target.map_or_else(push, roll_back));
     }
-    if now.completed.as_ref().is_some_and(|it| it.generation() < floor(now)) {
+    if current.completed.as_ref().is_some_and(|it| it.generation() < floor(current)) {
         return Some(format!(
             "the release of {name} is too old for this backup; choose an earlier one: `deployinator schema show {name}`"
         ));
     }
-    let start = now.stopped.is_some().then(|| format!("start {name}: `deployinator start {name} --wait`"))?;
-    // Both releases fit a backup from before a contract.
-    let was_current =
-        before.active.is_none() && now.completed.as_ref().is_some_and(|it| floor(before) <= it.generation());
-    Some(match target.filter(|target| is_listed && was_current && target.generation() < floor(before)) {
+    let start =
+        current.stopped.is_some().then(|| format!("start {name}: `deployinator start {name} --wait`"))?;
+    // A backup from before a contract works with both the current release and the previous one, so offer both.
+    let was_current = before.active.is_none()
+        && current.completed.as_ref().is_some_and(|it| floor(before) <= it.generation());
+    Some(match target.filter(|target| has_backup_id && was_current && target.generation() < floor(before)) {
         Some(target) => format!("{}, or keep its release and {start}", roll_back(target)),
-        None if was_current && floor(now) < floor(before) => {
+        None if was_current && floor(current) < floor(before) => {
             format!("{start}, and repeat any rollback that was refused")
         }
         None => start,
     })
 }
 
-fn to_backup(now: &ServiceStatus, id: u64) -> Result<(Override, SetSchemaRequest), Failure> {
-    let mut backups = now.database.iter().flat_map(|database| &database.backups);
+fn backup_request(current: &ServiceStatus, id: u64) -> Result<(Override, SetSchemaRequest), Failure> {
+    let mut backups = current.database.iter().flat_map(|database| &database.backups);
     let Some(backup) = backups.find(|backup| backup.id == id) else {
-        let next = format!("list the backups: `deployinator schema show {}`", now.service);
-        return Err(Failure::new(Exit::Rejected, format!("{} has no backup {id}", now.service), Some(&next)));
+        let next = format!("list the backups: `deployinator schema show {}`", current.service);
+        return Err(Failure::new(
+            Exit::Rejected,
+            format!("{} has no backup {id}", current.service),
+            Some(&next),
+        ));
     };
     let prompt = Override {
-        action: format!("record the restore of backup {id} for {}", sharing(now).join(", ")),
-        now: vec![render::backup_line(backup)],
-        assumes: "you have restored that backup completely; this command does not restore it".into(),
+        action: format!("record the restore of backup {id} for {}", database_services(current).join(", ")),
+        current_state: vec![render::backup_line(backup)],
+        assumption: "you have restored that backup completely; this command does not restore it".into(),
         risk: "open pushes are aborted, and releases that fit the backup may run; \
                on any other data, they may fail or damage it"
             .into(),
@@ -126,18 +138,19 @@ fn to_backup(now: &ServiceStatus, id: u64) -> Result<(Override, SetSchemaRequest
     Ok((prompt, SetSchemaRequest { backup: Some(id), ..SetSchemaRequest::default() }))
 }
 
-fn to_generation(
+fn generation_request(
     context: &mut Context,
-    now: &ServiceStatus,
+    current: &ServiceStatus,
     args: &SchemaSet,
 ) -> Result<(Override, SetSchemaRequest), Failure> {
-    let (service, generation, keep_migrations) =
-        (&now.service, args.generation.unwrap_or_default(), args.keep_migrations);
-    let recorded = || now.migrations.iter().map(|known| &known.release);
+    let service = &current.service;
+    let generation = args.generation.unwrap_or_default();
+    let keep_migrations = args.keep_migrations;
+    let recorded = || current.migrations.iter().map(|known| &known.release);
     let hint = format!("list the migrations: `deployinator migration show --service {service}`");
-    let undo = args.undo.iter().map(|typed| lookup::release(recorded(), typed, "undo a migration", &hint));
+    let undo = args.undo.iter().map(|input| lookup::release(recorded(), input, "undo a migration", &hint));
     let undo: Vec<String> = undo.collect::<Result<_, _>>()?;
-    let newest = now.active.as_ref().map_or(now.completed.as_ref(), |active| active.target.as_ref());
+    let newest = current.active.as_ref().map_or(current.completed.as_ref(), |active| active.target.as_ref());
     if let Some(kept) = newest.filter(|it| it.generation() <= generation && undo.is_empty())
         && recorded().any(|id| *id == kept.id)
     {
@@ -146,8 +159,8 @@ fn to_generation(
             kept.id
         ));
     }
-    let database = now.database.clone().unwrap_or_default();
-    let names = sharing(now).join(", ");
+    let database = current.database.clone().unwrap_or_default();
+    let names = database_services(current).join(", ");
     let mut action = format!("set the minimum schema version of {names} to {generation}");
     if !undo.is_empty() {
         action = format!("{action}, without the migrations of {}", undo.join(", "));
@@ -157,12 +170,12 @@ fn to_generation(
         "releases of schema version {generation} or later may run, and later schema versions {repeated} again; \
          if the database is newer than that, they may fail or damage data"
     );
-    let assumes = format!("the database is at schema version {generation}, for example after a restore");
+    let assumption = format!("the database is at schema version {generation}, for example after a restore");
     let request = SetSchemaRequest {
         generation: Some(generation),
         undo,
         keep_migrations,
         ..SetSchemaRequest::default()
     };
-    Ok((Override { action, now: render::database_lines(&database), assumes, risk }, request))
+    Ok((Override { action, current_state: render::database_lines(&database), assumption, risk }, request))
 }

@@ -51,36 +51,40 @@ pub(super) async fn run(context: &mut Context, args: Secrets) -> Result<u8, Fail
             let request = v1::ChangeSecretsRequest { discard_staged: true, ..request };
             Change::new(context, "secrets discard", target, request).await?.submit(context, None).await
         }
-        Secrets::List(of) => list(context, of).await,
+        Secrets::List(selection) => list(context, selection).await,
         Secrets::Grant(args) => grants::change(context, args, false).await,
         Secrets::Revoke(args) => grants::change(context, args, true).await,
     }
 }
 
 /// The named services; else those of `./deployinator.toml`; else the fleet's only one.
-async fn services(context: &Context, of: SecretsOf, changes: bool) -> Result<Vec<ServiceName>, Failure> {
+async fn services(
+    context: &Context,
+    selection: SecretsOf,
+    is_mutation: bool,
+) -> Result<Vec<ServiceName>, Failure> {
     let status = context.client.status(None).await?;
     fleet_level::check_at_least(LEVEL_4, &status, "this command")?;
-    if changes {
+    if is_mutation {
         check_quorum(&status, "change the secrets")?;
     }
-    if !of.service.is_empty() {
-        return context.services(of.service).await;
+    if !selection.service.is_empty() {
+        return context.services(selection.service).await;
     }
     let defined = application::project_services()?;
     if defined.is_empty() {
         return context.services(None).await;
     }
-    // Unlike other commands, this never falls back to a service that the file does not define.
+    // Unlike other commands, this never falls back to a service that `deployinator.toml` does not define.
     let found = application::with_hosts(&defined, &status)?;
     application::check_owner(&status, &found)?;
-    for name in defined.iter().filter(|name| changes && !found.contains(name)) {
+    for name in defined.iter().filter(|name| is_mutation && !found.contains(name)) {
         render::warn(&format!("no host runs {name}, so it is left out; repeat this when it has one"));
     }
     Ok(found)
 }
 
-/// The current names and grants of one service.
+/// Fetches the secret names and the host grants of one service.
 async fn describe(context: &Context, service: &ServiceName) -> Result<v1::ServiceSecrets, Failure> {
     let mut list = context.client.secrets(Some(service)).await?;
     if list.stale {
@@ -88,19 +92,19 @@ async fn describe(context: &Context, service: &ServiceName) -> Result<v1::Servic
         return Err(Failure::new(
             Exit::Unavailable,
             text,
-            Some(&api::refusal::without_majority(&list.missing)),
+            Some(&api::refusal::no_quorum_hint(&list.missing)),
         ));
     }
     Ok(list.services.pop().unwrap_or_default())
 }
 
-async fn list(context: &mut Context, of: SecretsOf) -> Result<u8, Failure> {
+async fn list(context: &mut Context, selection: SecretsOf) -> Result<u8, Failure> {
     let is_project = application::defined_in(Path::new(".")).is_ok_and(|defined| !defined.is_empty());
-    let names = if of.service.is_empty() && !is_project {
+    let names = if selection.service.is_empty() && !is_project {
         fleet_level::check_at_least(LEVEL_4, &context.client.status(None).await?, "this command")?;
         Vec::new()
     } else {
-        services(context, of, false).await?
+        services(context, selection, false).await?
     };
     let mut list = context.client.secrets(names.first().filter(|_| names.len() == 1)).await?;
     list.services.retain(|it| names.is_empty() || names.iter().any(|name| name.as_str() == it.service));
@@ -132,18 +136,18 @@ async fn set(
     change.request.set = values.iter().map(|it| it.name.clone()).collect();
     grants::offer_future_hosts(context, &change.services, change.request.by.clone()).await?;
     for service in &change.services {
-        let listed = grants::grant_first_hosts(context, service, change.request.by.clone()).await?;
-        if listed.outdated && verb == "secrets set" {
+        let state = grants::grant_first_hosts(context, service, change.request.by.clone()).await?;
+        if state.outdated && verb == "secrets set" {
             let text =
                 format!("the cluster was recovered without the last changes to the secrets of {service}");
             let next = format!("first set all again: `deployinator secrets import FILE --service {service}`");
             return Err(Failure::new(Exit::Rejected, text, Some(&next)));
-        } else if listed.outdated {
+        } else if state.outdated {
             render::warn(&format!(
                 "the cluster was recovered without the last changes to the secrets of {service}. This must set all that have changed since"
             ));
         }
-        if !copies::send(context, service, &listed, &values).await? {
+        if !copies::send(context, service, &state, &values).await? {
             change.short_of_copies.push(service.clone());
         }
     }
@@ -222,7 +226,8 @@ impl Change {
     }
 
     fn without_restart(self, revision: Revision) -> Done {
-        let (request, services) = (&self.request, secrets::list(&self.services));
+        let request = &self.request;
+        let services = secrets::list(&self.services);
         let names = secrets::list(request.set.iter().chain(&request.unset));
         let flags = self.services.iter().map(ServiceName::as_str).collect::<Vec<_>>().join(" --service ");
         let done = Done::for_services(self.verb, self.services, revision);
@@ -233,9 +238,9 @@ impl Change {
                 .next(format!("if the current release can use them, restart with them now: `deployinator secrets apply --service {flags}`. For an \
                      earlier release, roll back with --with-staged-secrets"))
         } else {
-            let what = if request.apply_staged { "the staged changes" } else { &names };
+            let subject = if request.apply_staged { "the staged changes" } else { &names };
             let action = if request.unset.is_empty() { "stored for" } else { "removed from" };
-            done.line(format!("{action} {services}: {what}"))
+            done.line(format!("{action} {services}: {subject}"))
                 .line("nothing was restarted; the next start uses the change")
         }
     }

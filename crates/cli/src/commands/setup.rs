@@ -1,4 +1,4 @@
-//! `setup`.
+//! `setup`: installs or extends a fleet over SSH, through the `provision` crate.
 
 use provision::{options::Setup, setup::Summary};
 

@@ -1,5 +1,5 @@
-//! `sign`: prints the statement, and signs it with `ssh-keygen`. OpenSSH handles private keys, passphrases and hardware
-//! keys.
+//! `sign`: prints a statement that identifies a release, and signs it with `ssh-keygen`. OpenSSH handles private keys,
+//! passphrases and hardware keys.
 
 use std::{
     env,
@@ -33,9 +33,9 @@ pub(super) async fn run(context: &mut Context, args: Sign) -> Result<u8, Failure
 }
 
 async fn sign(context: &mut Context, service: ServiceName, args: &Sign) -> Result<u8, Failure> {
-    let now = into_service(context.client.status(Some(&service)).await?, &service).unwrap_or_default();
+    let status = into_service(context.client.status(Some(&service)).await?, &service).unwrap_or_default();
     let history = context.client.history(&service, 0).await?;
-    let release = resolve_release(args.what.as_deref(), &now, &history.rollouts)?;
+    let release = resolve_release(args.what.as_deref(), &status, &history.rollouts)?;
     let action = format!("sign {release} of {service}");
     let query = StatementRequest { release: release.clone(), content: args.content.clone() };
     let details = context.client.statement(query).await?;
@@ -49,7 +49,7 @@ async fn sign(context: &mut Context, service: ServiceName, args: &Sign) -> Resul
         release: release.parse().map_err(|error| lookup::invalid_id(&error))?,
         content,
     };
-    show(&statement, &now, &history.rollouts);
+    show(&statement, &status, &history.rollouts);
     if !args.yes {
         if !confirm::can_prompt() {
             let next = "name the rollout or the release, and add --yes";
@@ -78,58 +78,59 @@ async fn sign(context: &mut Context, service: ServiceName, args: &Sign) -> Resul
     let revision = context.client.operate(Operation::Sign(request)).await?;
     let text = format!("signed {release} of {service}");
     let next = format!("see whether more signatures are needed: `deployinator status --service {service}`");
-    let done = Done::of("sign", service, revision).line(text).next(next);
+    let done = Done::for_service("sign", service, revision).line(text).next(next);
     context.printer.done(&Done { release: Some(release), ..done });
     Ok(0)
 }
 
 /// Returns the id of the release to sign.
 fn resolve_release(
-    typed: Option<&str>,
-    now: &ServiceStatus,
+    query: Option<&str>,
+    status: &ServiceStatus,
     rollouts: &[Rollout],
 ) -> Result<String, Failure> {
-    let action = format!("sign a release of {}", now.service);
-    let hint = format!("list past pushes: `deployinator history --service {}`", now.service);
-    let none = |why: String| Failure::new(Exit::Rejected, format!("{action}: {why}"), Some(&hint));
-    let Some(typed) = typed else {
-        let open = now.next.iter().chain(&now.active).find_map(|rollout| rollout.target.as_ref());
-        let release = open.or(now.completed.as_ref()).map(|release| release.id.clone());
-        return release.ok_or_else(|| none("no release is deployed or being rolled out".into()));
+    let action = format!("sign a release of {}", status.service);
+    let hint = format!("list past pushes: `deployinator history --service {}`", status.service);
+    let not_found = |why: String| Failure::new(Exit::Rejected, format!("{action}: {why}"), Some(&hint));
+    let Some(query) = query else {
+        let open = status.next.iter().chain(&status.active).find_map(|rollout| rollout.target.as_ref());
+        let release = open.or(status.completed.as_ref()).map(|release| release.id.clone());
+        return release.ok_or_else(|| not_found("no release is deployed or being rolled out".into()));
     };
-    if typed.starts_with('r')
-        && let Ok(RolloutId(id)) = typed.parse()
+    if query.starts_with('r')
+        && let Ok(RolloutId(id)) = query.parse()
     {
         let target =
             rollouts.iter().find(|rollout| rollout.id == id).and_then(|rollout| rollout.target.as_ref());
         return target
             .map(|release| release.id.clone())
-            .ok_or_else(|| none(format!("there is no rollout {typed} with a release")));
+            .ok_or_else(|| not_found(format!("there is no rollout {query} with a release")));
     }
-    let known = rollouts.iter().filter_map(|rollout| rollout.target.as_ref()).chain(&now.completed);
-    lookup::release(known.map(|release| &release.id), typed, &action, &hint)
+    let known = rollouts.iter().filter_map(|rollout| rollout.target.as_ref()).chain(&status.completed);
+    lookup::release(known.map(|release| &release.id), query, &action, &hint)
 }
 
-fn show(statement: &Statement, now: &ServiceStatus, rollouts: &[Rollout]) {
+fn show(statement: &Statement, status: &ServiceStatus, rollouts: &[Rollout]) {
     let pusher;
-    let mut details = vec![("current release", now.completed.as_ref().map_or("none", |release| &release.id))];
+    let mut details =
+        vec![("current release", status.completed.as_ref().map_or("none", |release| &release.id))];
     let mut pushes = rollouts.iter().filter_map(|rollout| Some((rollout, rollout.target.as_ref()?)));
     if let Some((rollout, target)) = pushes.find(|(_, target)| target.id == statement.release.as_str()) {
         details.push(("source", &target.source));
         pusher = rollout.by.as_ref().map(Operator::attribution).unwrap_or_default();
         details.push(("pushed by", &pusher));
-        if let Some(from) = &rollout.provenance {
+        if let Some(provenance) = &rollout.provenance {
             details.extend([
-                ("revision", &*from.git_rev),
-                ("author", &*from.author),
-                ("CI run", &*from.ci_run),
+                ("revision", &*provenance.git_rev),
+                ("author", &*provenance.author),
+                ("CI run", &*provenance.ci_run),
             ]);
         }
     }
     eprintln!("unverified details, not covered by your signature:");
     for (name, value) in details.into_iter().filter(|(_, value)| !value.is_empty()) {
         // The pusher controls these values, and control characters could hide the statement.
-        eprintln!("  {name} {}", model::output::neutral(value));
+        eprintln!("  {name} {}", model::output::sanitize(value));
     }
     eprintln!("statement to sign:");
     for line in statement.to_string().lines() {

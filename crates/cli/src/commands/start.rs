@@ -42,22 +42,23 @@ async fn start(
     let request = ServiceRequest { service: service.to_string(), by: Some(operator(args.by.clone()).into()) };
     let revision = context.client.operate(Operation::Start(request)).await?;
     let text = if was_running { "was not stopped" } else { "is starting on all hosts that are not drained" };
-    let done = Done::of("start", service.clone(), revision)
+    let done = Done::for_service("start", service.clone(), revision)
         .line(format!("{service} {text}"))
         .next(format!("check its hosts: `deployinator status {service}`"));
     context.printer.done(&done);
     Ok(0)
 }
 
-fn restore_warning(now: &ServiceStatus) -> Option<String> {
-    let release = now.completed.as_ref().filter(|_| now.stopped.is_some() && now.active.is_none())?;
-    let effect = if release.migrates && now.migrations.iter().all(|known| known.release != release.id) {
+fn restore_warning(status: &ServiceStatus) -> Option<String> {
+    let release =
+        status.completed.as_ref().filter(|_| status.stopped.is_some() && status.active.is_none())?;
+    let effect = if release.migrates && status.migrations.iter().all(|known| known.release != release.id) {
         format!("runs bin/migrate of {} on it again", release.id)
     } else {
-        now.is_ahead_of_database().then(|| format!("would start {}, which is newer", release.id))?
+        status.is_ahead_of_database().then(|| format!("would start {}, which is newer", release.id))?
     };
     Some(format!(
         "the database was restored, and this {effect}. To keep the restored schema, use `deployinator rollback {}` instead",
-        now.service
+        status.service
     ))
 }

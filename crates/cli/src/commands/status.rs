@@ -17,7 +17,7 @@ pub(super) async fn run(context: &mut Context, args: Status) -> Result<u8, Failu
     // Even with `--follow`, the first query is not retried: the address or the name may be wrong.
     let status = context.client.status(service.as_ref()).await?;
     if args.follow {
-        return reader::while_present(follow(context, service.as_ref(), status, args.all)).await;
+        return reader::until_closed(follow(context, service.as_ref(), status, args.all)).await;
     }
     context.printer.status(&status, args.all);
     let is_alarming = status.with_system().any(|service| service.capacity().condition.is_alarming())

@@ -30,27 +30,27 @@ async fn stop(context: &mut Context, service: ServiceName, args: &Stop) -> Resul
     let request =
         ServiceRequest { service: service.to_string(), by: Some(args.confirmation.operator().into()) };
     let revision = context.client.operate(Operation::Stop(request)).await?;
-    let now = context.try_status(&service).await.unwrap_or_default();
-    let next = match now.active.is_some() || now.is_ahead_of_database() {
+    let status = context.try_status(&service).await.unwrap_or_default();
+    let next = match status.active.is_some() || status.is_ahead_of_database() {
         true => format!("for the next step, see `deployinator status {service}`"),
-        false if now.database.as_ref().is_some_and(|database| !database.backups.is_empty()) => format!(
+        false if status.database.as_ref().is_some_and(|database| !database.backups.is_empty()) => format!(
             "to start it again: `deployinator start {service}`. After a database restore, record it before you start; \
              `deployinator schema show {service}` lists the ids for `deployinator schema set --backup N --service {service} --reason WHY`"
         ),
         false => format!("to start it again: `deployinator start {service}`"),
     };
-    let done = Done::of("stop", service.clone(), revision)
+    let done = Done::for_service("stop", service.clone(), revision)
         .line(format!("{service} is draining and stopping on all hosts, and stays stopped"))
         .next(next);
 
-    let silent = now.hosts.iter().filter(|host| host.silent_ms.is_some());
+    let silent = status.hosts.iter().filter(|host| host.silent_ms.is_some());
     let done = silent.fold(done, |done, host| {
         done.line(format!(
             "{} is unreachable, and may keep running it until its agent is reachable",
             host.host
         ))
     });
-    let jobs = pending_jobs(&now).filter(|_| !args.wait.wait);
+    let jobs = pending_jobs(&status).filter(|_| !args.wait.wait);
     let done = jobs.fold(done, |done, job| done.line(format!("{}: {}", job.host, job.why)));
     context.printer.done(&done);
     Ok(0)

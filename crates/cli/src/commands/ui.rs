@@ -36,8 +36,9 @@ pub(super) async fn run(context: &mut Context, args: &Ui, common: &GlobalOptions
         signal(kind)
             .map_err(|error| Failure::new(Exit::Unavailable, format!("handle signals: {error}"), None))
     };
-    let (mut interrupt, mut terminate) = (handle(SignalKind::interrupt())?, handle(SignalKind::terminate())?);
-    let hangup = super::shared::scratch::received(SignalKind::hangup());
+    let mut interrupt = handle(SignalKind::interrupt())?;
+    let mut terminate = handle(SignalKind::terminate())?;
+    let hangup = super::shared::scratch::on_signal(SignalKind::hangup());
     context.printer.page_address(&server.url());
     let _redirect_file = browser().filter(|_| !args.no_open).and_then(|browser| {
         let warning =
@@ -55,9 +56,9 @@ pub(super) async fn run(context: &mut Context, args: &Ui, common: &GlobalOptions
 /// The options that select this fleet in another terminal, whose directory, variables and default fleet may differ.
 fn fleet_options(common: &GlobalOptions) -> Result<Vec<String>, Failure> {
     let fleet = connection::saved_fleet_in_use(common)?;
-    let known = connection::select_agents(common)?;
-    let agents = (fleet.is_none() || !common.agents.is_empty()).then(|| known.agents.join(","));
-    let tls = match common.fleet.is_some() && known.tls.is_some() {
+    let selected = connection::select_agents(common)?;
+    let agents = (fleet.is_none() || !common.agents.is_empty()).then(|| selected.agents.join(","));
+    let tls = match common.fleet.is_some() && selected.tls.is_some() {
         true => common.tls.as_deref().map(TlsSource::read),
         false => connection::tls_source(common),
     };
@@ -83,7 +84,8 @@ fn browser() -> Option<OsString> {
     })
 }
 
-/// Other users can read a program's arguments, so the browser gets a private file that redirects to the address.
+/// Opens `url` through a private file that redirects to it. The URL is secret, and other users can read a program's
+/// arguments.
 fn open(browser: &OsString, url: &str) -> io::Result<NamedTempFile> {
     let mut file = tempfile::Builder::new().prefix("deployinator-ui-").suffix(".html").tempfile()?;
     writeln!(

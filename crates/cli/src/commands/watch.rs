@@ -20,8 +20,8 @@ use crate::{
 };
 
 pub(super) async fn run(context: &mut Context, args: Watch) -> Result<u8, Failure> {
-    let Watch { of, service, release, until, timeout, witness } = args;
-    let (rollout, service) = parse_targets(of, service)?;
+    let Watch { of: targets, service, release, until, timeout, witness } = args;
+    let (rollout, service) = parse_targets(targets, service)?;
     if rollout.is_some() && release.is_some() {
         let text = "watch: --release cannot be combined with a rollout";
         return Err(Failure::new(Exit::Usage, text, Some("omit one of them")));
@@ -55,7 +55,8 @@ pub(super) async fn run(context: &mut Context, args: Watch) -> Result<u8, Failur
     .await
 }
 
-/// Chooses the services that have the named rollout, or else any. One watch covers all services of a joint push.
+/// Chooses one service per rollout to watch: the `named` rollout, or else each service's latest. One watch covers all
+/// services of a joint push.
 async fn one_for_each_rollout(
     context: &Context,
     services: &[ServiceName],
@@ -66,7 +67,7 @@ async fn one_for_each_rollout(
     for service in services {
         let history = context.client.history(service, 0).await?;
         let found = history.rollouts.iter().find(|rollout| named.is_none_or(|named| rollout.id == named.0));
-        if found.is_some_and(|rollout| rollouts.insert(rollout.followed())) {
+        if found.is_some_and(|rollout| rollouts.insert(rollout.watched_id())) {
             chosen.push(service.clone());
         }
     }
@@ -75,12 +76,12 @@ async fn one_for_each_rollout(
 
 /// Extracts the rollout and the service from the arguments. Fails if either is given twice.
 fn parse_targets(
-    of: Vec<WatchTarget>,
+    targets: Vec<WatchTarget>,
     mut service: Option<ServiceName>,
 ) -> Result<(Option<RolloutId>, Option<ServiceName>), Failure> {
     let mut rollout = None;
-    for word in of {
-        let twice = match word {
+    for target in targets {
+        let twice = match target {
             WatchTarget::Rollout(named) => rollout.replace(named).is_some(),
             WatchTarget::Service(named) => service.replace(named).is_some(),
         };

@@ -6,7 +6,7 @@ use super::Context;
 use crate::failure::Failure;
 
 pub(super) async fn run(context: &mut Context) -> Result<u8, Failure> {
-    let known = context.client.who_am_i().await?;
-    context.printer.whoami(&known);
+    let identity = context.client.who_am_i().await?;
+    context.printer.whoami(&identity);
     Ok(Exit::Done.code())
 }

@@ -16,7 +16,7 @@ pub(crate) struct Account {
     cluster: ClusterId,
     hosts: TrustedHosts,
     session: OnceCell<(Session, Sts)>,
-    own: OnceCell<Caller>,
+    own_identity: OnceCell<Caller>,
 }
 
 /// The EC2 instances that are trusted as hosts of the fleet.
@@ -37,26 +37,27 @@ impl Account {
             name => TrustedHosts::InOwnAccount(name.map(str::to_owned)),
         };
         let cluster = cluster.parse::<ClusterId>().map_err(|error| error.to_string())?;
-        Ok(Self { cluster, hosts, session: OnceCell::new(), own: OnceCell::new() })
+        Ok(Self { cluster, hosts, session: OnceCell::new(), own_identity: OnceCell::new() })
     }
 
     pub(super) async fn prove(&self, binding: Binding) -> Result<String, String> {
-        serde_json::to_string(&self.sign(&self.bound(binding)).await?).map_err(|error| error.to_string())
+        serde_json::to_string(&self.sign(&self.cluster_binding(binding)).await?)
+            .map_err(|error| error.to_string())
     }
 
     /// Verifies an agent's proof, and returns its instance id.
     pub(super) async fn verify(&self, proof: &str, binding: Binding) -> Result<HostId, String> {
         let proof: Proof = serde_json::from_str(proof).map_err(|error| format!("its proof: {error}"))?;
-        let caller = self.session().await.1.verify(&proof, &self.bound(binding)).await;
+        let caller = self.session().await.1.verify(&proof, &self.cluster_binding(binding)).await;
         let caller = caller.map_err(|error| Chain(&error).to_string())?;
         let (name, instance) = match &caller.principal {
             Principal::Role { name, session, .. } if aws::is_instance_id(session) => (name, session),
             other => return Err(format!("it is {other}, not an EC2 instance")),
         };
         let has_trusted_role = match &self.hosts {
-            TrustedHosts::WithRole(role) => role.is(&caller.partition, &caller.account, true, name),
+            TrustedHosts::WithRole(role) => role.matches(&caller.partition, &caller.account, true, name),
             TrustedHosts::InOwnAccount(role) => {
-                self.check_local(&caller).await?;
+                self.check_same_account(&caller).await?;
                 role.as_ref().is_none_or(|role| role == name)
             }
         };
@@ -69,7 +70,7 @@ impl Account {
         instance.parse::<HostId>().map_err(|error| error.to_string())
     }
 
-    fn bound(&self, Binding { nonce, key }: Binding) -> proof::Binding {
+    fn cluster_binding(&self, Binding { nonce, key }: Binding) -> proof::Binding {
         proof::Binding { cluster: self.cluster.clone(), nonce, key: key.0 }
     }
 
@@ -90,19 +91,19 @@ impl Account {
         proof.map_err(|fault| Chain(&fault).to_string())
     }
 
-    async fn check_local(&self, caller: &Caller) -> Result<(), String> {
-        let own = async || {
-            let binding = self.bound(Binding { nonce: rand::random(), key: KeyId(rand::random()) });
+    async fn check_same_account(&self, caller: &Caller) -> Result<(), String> {
+        let own_identity = async || {
+            let binding = self.cluster_binding(Binding { nonce: rand::random(), key: KeyId(rand::random()) });
             let proof = self.sign(&binding).await?;
             let (_, sts) = self.session().await;
             sts.verify(&proof, &binding).await.map_err(|error| Chain(&error).to_string())
         };
-        let own = self.own.get_or_try_init(own).await;
-        let own = own.map_err(|why| format!("cannot get your AWS identity: {why}"))?;
-        if (&caller.partition, &caller.account) != (&own.partition, &own.account) {
+        let own_identity = self.own_identity.get_or_try_init(own_identity).await;
+        let own_identity = own_identity.map_err(|why| format!("cannot get your AWS identity: {why}"))?;
+        if (&caller.partition, &caller.account) != (&own_identity.partition, &own_identity.account) {
             return Err(format!(
                 "it is in account {}, but you are in {}: name its role with `--tls aws:CLUSTER/ARN`",
-                caller.account, own.account
+                caller.account, own_identity.account
             ));
         }
         Ok(())

@@ -17,7 +17,7 @@ use crate::{failure::Failure, render::warn};
 /// A prefetched token is not used after this time. GitHub's tokens expire after five minutes.
 const MAX_AGE: Duration = Duration::from_secs(120);
 
-/// Gets the tokens for one key.
+/// Fetches the OIDC tokens that prove the identity behind one TLS key.
 pub(crate) struct GitHub {
     /// A file that is created once an agent has been sent a token for the key.
     marker: PathBuf,

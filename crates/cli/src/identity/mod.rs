@@ -8,7 +8,7 @@ use std::{env, net::IpAddr, str::FromStr};
 
 use model::key::{KeyId, Owner};
 use ports::fault::Chain;
-use tls::{Answer, Binding, Book, Notary, Proof};
+use tls::{Binding, Book, Notary, NotaryFuture, Proof};
 
 pub(crate) use self::{aws_account::Account, github::GitHub};
 use crate::failure::Failure;
@@ -39,7 +39,7 @@ pub(crate) enum Token {
     /// Requested from GitHub for each audience. Holds the job's request token, which identifies the job.
     GitHub(Option<String>),
     /// Read from an environment variable.
-    Given(String),
+    FromEnv(String),
 }
 
 impl FromStr for Token {
@@ -52,7 +52,7 @@ impl FromStr for Token {
                     .ok()
                     .map(|token| token.trim().to_owned())
                     .filter(|token| !token.is_empty());
-                token.map(Self::Given).ok_or_else(|| "the variable is not set".into())
+                token.map(Self::FromEnv).ok_or_else(|| "the variable is not set".into())
             }
             None if source == "github" => Ok(Self::GitHub(env::var("ACTIONS_ID_TOKEN_REQUEST_TOKEN").ok())),
             // Do not echo the value, which may be the token itself.
@@ -90,10 +90,10 @@ impl Notary for UserNotary {
         self.token.is_some()
     }
 
-    fn prove(&self, binding: Binding) -> Answer<'_, Result<Proof, String>> {
+    fn prove(&self, binding: Binding) -> NotaryFuture<'_, Result<Proof, String>> {
         Box::pin(async move {
             match &self.token {
-                Some(Token::Given(token)) => Ok(Proof::Token(token.clone())),
+                Some(Token::FromEnv(token)) => Ok(Proof::Token(token.clone())),
                 Some(Token::GitHub(_)) => {
                     let token = self.github.token(&tls::audience(&self.fleet, Some(binding.key))).await;
                     token.map(Proof::Token).map_err(|error| Chain(&error).to_string())
@@ -103,14 +103,19 @@ impl Notary for UserNotary {
         })
     }
 
-    fn verify(&self, proof: Proof, binding: Binding, address: IpAddr) -> Answer<'_, Result<(), String>> {
+    fn verify(
+        &self,
+        proof: Proof,
+        binding: Binding,
+        address: IpAddr,
+    ) -> NotaryFuture<'_, Result<(), String>> {
         Box::pin(async move {
             let (Proof::Aws(proof), Some(aws)) = (proof, &self.aws) else {
                 return Err("its proof is not an AWS proof".into());
             };
             let host = aws.verify(&proof, binding).await?;
             self.book
-                .note(binding.key, Owner::Host { host, address }, None)
+                .record(binding.key, Owner::Host { host, address }, None)
                 .map_err(|refusal| refusal.to_string())
         })
     }

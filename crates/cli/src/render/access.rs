@@ -11,11 +11,12 @@ impl Printer {
         let part = |before: &str, text: &str| {
             if text.is_empty() { String::new() } else { format!("{before}{text}") }
         };
-        let (of, agent_key) = (part(" of ", &services.join(", ")), part(", whose key is ", agent_key));
+        let scope = part(" of ", &services.join(", "));
+        let agent_key = part(", whose key is ", agent_key);
         let key = part("\nyour key is ", key);
         let text = || {
             format!(
-                "{name}, {role}{of}, authenticated by {known_by}: {identity}{key}\nreported by \
+                "{name}, {role}{scope}, authenticated by {known_by}: {identity}{key}\nreported by \
                  {answered_by}{agent_key}\n"
             )
         };

@@ -11,11 +11,12 @@ use super::{
     text::{date, seconds, tail},
 };
 
-/// One line each for the floor, partners, last backup, restored backup and due contracts.
+/// One line each for the minimum schema version, the services that share the database, the last backup, the restored
+/// backup and the due contracts.
 pub(crate) fn database_lines(database: &Database) -> Vec<String> {
     let Database { floor, raised_by, floor_backup, partners, contract, .. } = database;
     let mut lines = Vec::new();
-    if 0 < *floor {
+    if *floor > 0 {
         let by = raised_by.as_ref().map_or("set by an operator".to_owned(), |id| format!("raised by {id}"));
         let backup =
             floor_backup.as_ref().map(|name| format!(" after the backup {name}")).unwrap_or_default();
@@ -44,8 +45,8 @@ fn due_line(SchemaProgram { release, generation, .. }: &SchemaProgram) -> String
 
 pub(crate) fn backup_line(backup: &DatabaseBackup) -> String {
     let DatabaseBackup { id, host, floor, generation, .. } = backup;
-    let (name, before) =
-        (backup.name.as_deref().unwrap_or("no name"), backup.before.clone().unwrap_or_default());
+    let name = backup.name.as_deref().unwrap_or("no name");
+    let before = backup.before.clone().unwrap_or_default();
     let schema = match backup.caveat() {
         Some(caveat) if !backup.failed.is_empty() || backup.unproven => caveat,
         caveat => {
@@ -65,7 +66,7 @@ pub(crate) fn backup_line(backup: &DatabaseBackup) -> String {
     )
 }
 
-/// The failed programs, and the backups with the newest first.
+/// Lines for the failed migrations and contracts, and then for the backups, newest first.
 fn history(database: &Database) -> impl Iterator<Item = String> {
     let failed = database.failed.iter().map(|it| {
         format!(
@@ -90,12 +91,14 @@ pub(crate) fn contract_line(contract: &PendingContract) -> String {
     format!("bin/contract of {} (schema version {}): {state}", contract.release, contract.generation)
 }
 
+/// The advice for a contract that has not started. "The way back stays open" means that a rollback to the previous
+/// schema version is possible until the contract runs.
 fn rollback_window_hint(contract: &PendingContract, floor: u32) -> String {
     if !is_waiting(contract) || contract.due_in_ms == Some(0) {
         return String::new();
     }
-    let open = if floor < contract.generation { "; the way back stays open until then" } else { "" };
-    format!("{open}; to run it now: `deployinator contract {}`", contract.service)
+    let rollback_note = if floor < contract.generation { "; the way back stays open until then" } else { "" };
+    format!("{rollback_note}; to run it now: `deployinator contract {}`", contract.service)
 }
 
 /// The contract's state, followed by its last output.
@@ -113,7 +116,7 @@ pub(crate) fn contract_remedy(PendingContract { release, service, .. }: &Pending
 
 /// The contract and backup entries that `migration show` prints after the migrations.
 pub(super) fn programs(database: &Database) -> Vec<String> {
-    let mut entries: Vec<_> = succeeded(database).into_iter().collect();
+    let mut entries: Vec<_> = contracted_line(database).into_iter().collect();
     entries.extend(database.last_backup_label().map(|name| format!("last backup: {name}")));
     entries.extend(database.contract.iter().map(|contract| {
         let next = contract.needs_verdict().then(|| format!("\n  next: {}", contract_remedy(contract)));
@@ -122,8 +125,8 @@ pub(super) fn programs(database: &Database) -> Vec<String> {
     entries
 }
 
-fn succeeded(Database { contracted, .. }: &Database) -> Option<String> {
-    (0 < *contracted).then(|| format!("contracted up to schema version {contracted}"))
+fn contracted_line(Database { contracted, .. }: &Database) -> Option<String> {
+    (*contracted > 0).then(|| format!("contracted up to schema version {contracted}"))
 }
 
 pub(super) fn schemas(status: &StatusResponse, paint: Paint) -> String {
@@ -143,7 +146,7 @@ pub(super) fn schemas(status: &StatusResponse, paint: Paint) -> String {
         for line in no_floor
             .into_iter()
             .chain(database_lines(&database))
-            .chain(succeeded(&database))
+            .chain(contracted_line(&database))
             .chain(history(&database))
             .chain(next)
         {
@@ -158,7 +161,7 @@ pub(super) fn schemas(status: &StatusResponse, paint: Paint) -> String {
 
 /// The `[schema]` that the agent has read from a release. `None` if the release neither declares nor changes a schema.
 pub(crate) fn schema_line(release: &api::v1::Release) -> Option<String> {
-    let Some(schema) = release.schema.filter(|schema| 0 < schema.generation) else {
+    let Some(schema) = release.schema.filter(|schema| schema.generation > 0) else {
         return release
             .migrates
             .then(|| "none declared, so any release may start after the migration".to_owned());

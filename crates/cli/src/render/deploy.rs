@@ -1,4 +1,4 @@
-//! What a watch adds to a rollout's events: its blockers, the services that are live, and the hosts that it left out.
+//! A watch's output besides events: the rollout's blockers, the services that are live, and the skipped hosts.
 
 use std::{collections::BTreeSet, time::Instant};
 
@@ -8,18 +8,18 @@ use api::v1::{
 };
 use model::RolloutId;
 
-use super::{Printer, failure_output::Failures, short, some_of, status, timeline::Timeline, warn};
+use super::{Printer, failure_output::Failures, join_truncated, short, status, timeline::Timeline, warn};
 
 const MAX_LISTED_HOSTS: usize = 6;
 const SLOW_PROBE_MS: u64 = 10_000;
-/// The holds of work in progress.
-const WORKING: [&str; 7] =
+/// The holds that only mean that work is in progress.
+const IN_PROGRESS_HOLDS: [&str; 7] =
     ["alarm_watch", "changing", "leader_learning", "migrating", "staging", "system_change", "wave_soak"];
 
-pub(super) struct Deploy {
+pub(super) struct DeployProgress {
     pub(super) started: Instant,
     pub(super) timeline: Timeline,
-    /// The live view replaces routine events.
+    /// Whether routine events are omitted, because the live view shows the same progress.
     pub(super) is_brief: bool,
     live_services: BTreeSet<String>,
     delayed_hosts: BTreeSet<String>,
@@ -28,7 +28,7 @@ pub(super) struct Deploy {
     blockers: BTreeSet<(String, String, Option<String>)>,
 }
 
-impl Deploy {
+impl DeployProgress {
     pub(super) fn new() -> Self {
         Self {
             started: Instant::now(),
@@ -55,10 +55,10 @@ impl Printer {
         }
     }
 
-    /// Says once why a host is slow, and how a rollback gets past an unreachable one.
+    /// Explains once per host why it is slow to become healthy, or how to continue a rollback if it is unreachable.
     fn explain_delays(&mut self, service: &ServiceStatus, active: &Rollout) {
         let stages_rollback =
-            active.kind() == RolloutKind::Rollback && active.phase_word() == RolloutWord::Staging;
+            active.kind() == RolloutKind::Rollback && active.phase_kind() == RolloutWord::Staging;
         for status @ HostStatus { host, trouble, .. } in &service.hosts {
             let is_slow = status
                 .change
@@ -80,7 +80,7 @@ impl Printer {
 
     /// Prints each blocker once, unless the live view shows it. Gates have their own output.
     pub(crate) fn blockers(&mut self, holds: &[(&str, &Hold)]) {
-        let is_stalled = holds.iter().all(|(_, hold)| !WORKING.contains(&hold.name.as_str()));
+        let is_stalled = holds.iter().all(|(_, hold)| !IN_PROGRESS_HOLDS.contains(&hold.name.as_str()));
         for &(service, hold) in holds {
             let blocks = hold.waits_for_person()
                 || hold.name == "host_silent"
@@ -104,7 +104,7 @@ impl Printer {
             self.explain_delays(service, active);
             let (done, all) = status::progress(active);
             if let Some(target) = &active.target
-                && active.phase_word() == RolloutWord::Rolling
+                && active.phase_kind() == RolloutWord::Rolling
                 && done == all
                 && !is_last(active)
             {
@@ -121,7 +121,7 @@ impl Printer {
         let others = service.hosts.iter().filter(|host| !runs(host, &release.id) && host.parked.is_none());
         let (excluded, late): (Vec<_>, Vec<_>) = others.partition(|host| host.excluded.is_some());
         let names = |hosts: &[&HostStatus]| {
-            some_of(&hosts.iter().map(|it| &it.host).collect::<Vec<_>>(), MAX_LISTED_HOSTS)
+            join_truncated(&hosts.iter().map(|it| &it.host).collect::<Vec<_>>(), MAX_LISTED_HOSTS)
         };
         if !late.is_empty() {
             warn(&format!(
@@ -150,7 +150,7 @@ impl Printer {
                 "{} {live}: {} on {}",
                 service.service,
                 short(release),
-                some_of(&hosts, MAX_LISTED_HOSTS)
+                join_truncated(&hosts, MAX_LISTED_HOSTS)
             ));
         }
     }

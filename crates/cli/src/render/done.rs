@@ -26,7 +26,7 @@ impl Done {
         Self { verb, ..Self::default() }
     }
 
-    pub(crate) fn of(verb: &'static str, service: ServiceName, revision: Revision) -> Self {
+    pub(crate) fn for_service(verb: &'static str, service: ServiceName, revision: Revision) -> Self {
         Self::for_services(verb, vec![service], revision)
     }
 

@@ -1,4 +1,4 @@
-//! The output of failed programs: which part is shown, and the command for the rest.
+//! The output of failed programs: selects the part to show, and suggests a `logs` command for the full output.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use model::{ServiceName, excerpt};
 /// The number of lines to show from the end of an instance's output.
 pub(super) const TAIL_LINES: usize = 15;
 const MAX_SHOWN_INSTANCES: usize = 3;
-/// The default of `logs` would cut a long stack.
+/// The `--tail` of the suggested `logs` command. The default would truncate a long stack trace.
 const FULL_OUTPUT_LINES: u32 = 10_000;
 
 /// The error messages and last lines of each instance whose output differs.
@@ -54,7 +54,7 @@ impl Failures {
         event
     }
 
-    /// The same for a rollout's result. A watch that began late has not seen the events.
+    /// Like [`Self::record_event`], for a rollout's result. Needed because a watch that began late has missed events.
     pub(super) fn record_result(&mut self, service: &ServiceName, ended: &Ended) -> Ended {
         if self.commands.is_empty() {
             // The result of a joint push does not say which service wrote the output.
@@ -97,7 +97,8 @@ impl Failures {
             |filter| format!("deployinator logs {services}{filter}{option} --tail {FULL_OUTPUT_LINES}");
         let key = (services.to_owned(), release.map(str::to_owned));
         let known = self.commands.entry(key).or_insert_with(|| command(filter));
-        // The output of a second host may be hidden although it differs in a number.
+        // Drop the filter if a second host has failed. Its output may have been hidden as a repetition, although it
+        // differs in a number.
         if *known != command(filter) {
             *known = command("");
         }

@@ -20,9 +20,9 @@ pub(super) fn with_fleet_options(text: &str) -> Cow<'_, str> {
 
 /// Inserts `options` into each suggested command, except those that need no fleet.
 fn insert_options(text: &str, options: &str) -> String {
-    let named = text.replace(&format!("{PROGRAM} "), &format!("{PROGRAM} {options} "));
-    ["ca new", "fleets"].iter().fold(named, |named, verb| {
-        named.replace(&format!("{PROGRAM} {options} {verb} "), &format!("{PROGRAM} {verb} "))
+    let result = text.replace(&format!("{PROGRAM} "), &format!("{PROGRAM} {options} "));
+    ["ca new", "fleets"].iter().fold(result, |result, verb| {
+        result.replace(&format!("{PROGRAM} {options} {verb} "), &format!("{PROGRAM} {verb} "))
     })
 }
 

@@ -86,8 +86,8 @@ impl Printer {
         for &(service, hold) in all.iter().filter(|(_, hold)| hold.gate.is_some()) {
             let key = (service.to_owned(), hold.text.clone());
             if !before.contains(&key) {
-                let (mut object, text) =
-                    (hold_json(service, hold), self.hold_lines(&[(service, hold)], false));
+                let mut object = hold_json(service, hold);
+                let text = self.hold_lines(&[(service, hold)], false);
                 object["item"] = "hold".into();
                 self.print(|| object, |_| text);
             }
@@ -108,12 +108,14 @@ impl Printer {
             live.draw("");
         }
         self.end_live_view();
-        let (lines, code) = (self.hold_lines(all, true), Exit::Halted.code());
+        let lines = self.hold_lines(all, true);
+        let code = Exit::Halted.code();
         let holds: Vec<Value> = all.iter().map(|(service, hold)| hold_json(service, hold)).collect();
         self.print(
             || json!({ "item": "held", "service": service, "rollout": rollout.to_string(), "holds": holds, "exit_code": code }),
             |paint| {
-                let (name, exit) = (paint.strong(&format!("rollout {rollout}")), paint.faint(&format!("exit code {code}")));
+                let name = paint.strong(&format!("rollout {rollout}"));
+                let exit = paint.faint(&format!("exit code {code}"));
                 format!("\n{name} {}\n{lines}  then follow it: `{watch_command}`\n  {exit}", paint.busy("is blocked"))
             },
         );
@@ -125,8 +127,8 @@ impl Printer {
             let prefix = if names_services { format!("{service}: ") } else { String::new() };
             Hold { text: prefix + &hold.text, ..hold.clone() }
         };
-        let (options, mut text) =
-            (RenderOptions { paint: self.paint, width: None, all: false, detailed }, String::new());
+        let options = RenderOptions { paint: self.paint, width: None, all: false, detailed };
+        let mut text = String::new();
         holds::lines(&all.iter().map(named).collect::<Vec<_>>(), options, &mut text);
         text
     }

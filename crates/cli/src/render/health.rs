@@ -14,25 +14,25 @@ pub(super) fn line(host: &HostStatus, all: bool, paint: Paint) -> Option<String>
     if idle || (!all && is_fully_healthy(health)) {
         return None;
     }
-    let mut words = vec![up(health, paint)];
-    words.extend(health.beside.map(|port| paint.faint(&format!("at port {port}"))));
-    words.extend(ready(health, paint));
-    words.push(healthy(health.probe.as_ref(), paint));
-    words.extend(standing(health.standing.as_deref(), paint));
-    words.extend(host.memory().map(|memory| paint.faint(&format!("memory {memory}"))));
-    words.extend(health.instances_wanted.map(|wanted| paint.busy(&describe_scaling(wanted))));
-    Some(words.join(&paint.faint(", ")))
+    let mut parts = vec![describe_processes(health, paint)];
+    parts.extend(health.beside.map(|port| paint.faint(&format!("at port {port}"))));
+    parts.extend(describe_readiness(health, paint));
+    parts.push(describe_probe(health.probe.as_ref(), paint));
+    parts.extend(describe_target_health(health.standing.as_deref(), paint));
+    parts.extend(host.memory().map(|memory| paint.faint(&format!("memory {memory}"))));
+    parts.extend(health.instances_wanted.map(|wanted| paint.busy(&describe_scaling(wanted))));
+    Some(parts.join(&paint.faint(", ")))
 }
 
 fn is_fully_healthy(health: &Health) -> bool {
     health.instances.iter().all(|instance| instance.pid.is_some() && instance.restarts == 0)
         && health.ready != Some(false)
         && health.probe.as_ref().is_none_or(|probe| probe.passed)
-        && health.standing.as_deref().is_none_or(|standing| standing == IN_SERVICE)
+        && health.standing.as_deref().is_none_or(|target_health| target_health == IN_SERVICE)
         && health.instances_wanted.is_none()
 }
 
-fn up(health: &Health, paint: Paint) -> String {
+fn describe_processes(health: &Health, paint: Paint) -> String {
     let restarts = health.restarts();
     let restarted = match restarts {
         0 => String::new(),
@@ -40,21 +40,22 @@ fn up(health: &Health, paint: Paint) -> String {
         _ => paint.busy(&format!(" restarted {restarts} times")),
     };
     if let [instance] = &health.instances[..] {
-        let words = match (instance.pid, &instance.ended) {
+        let state = match (instance.pid, &instance.ended) {
             (Some(pid), _) => paint.faint(&format!("up, pid {pid}")),
             (None, Some(ended)) => paint.bad(&format!("down: {ended}")),
             (None, None) => paint.bad("down"),
         };
-        return format!("{words}{restarted}");
+        return format!("{state}{restarted}");
     }
-    let (up, all) = (health.up(), health.instances.len());
+    let up = health.up();
+    let all = health.instances.len();
     let down = health.instances.iter().enumerate().filter(|(_, instance)| instance.pid.is_none());
     let down: Vec<String> = down.map(|(number, instance)| describe_down(number, instance)).collect();
-    let words = match down.is_empty() {
+    let state = match down.is_empty() {
         true => paint.faint(&format!("{up} of {all} up")),
         false => paint.bad(&format!("{up} of {all} up: {}", down.join("; "))),
     };
-    format!("{words}{restarted}")
+    format!("{state}{restarted}")
 }
 
 fn describe_down(number: usize, instance: &Instance) -> String {
@@ -64,7 +65,7 @@ fn describe_down(number: usize, instance: &Instance) -> String {
     }
 }
 
-fn ready(health: &Health, paint: Paint) -> Option<String> {
+fn describe_readiness(health: &Health, paint: Paint) -> Option<String> {
     // Replace backticks, so that a service's status text cannot be rendered as a suggested command.
     let detail =
         health.status.as_ref().map(|status| format!(" ({})", status.replace('`', "'"))).unwrap_or_default();
@@ -75,7 +76,7 @@ fn ready(health: &Health, paint: Paint) -> Option<String> {
     }
 }
 
-fn healthy(probe: Option<&Probe>, paint: Paint) -> String {
+fn describe_probe(probe: Option<&Probe>, paint: Paint) -> String {
     match probe {
         None => paint.faint("not probed"),
         Some(probe) if probe.passed => paint.faint(&format!("healthy {} ago", seconds(probe.ago_ms))),
@@ -83,8 +84,8 @@ fn healthy(probe: Option<&Probe>, paint: Paint) -> String {
     }
 }
 
-fn standing(standing: Option<&str>, paint: Paint) -> Option<String> {
-    standing.map(|standing| match standing {
+fn describe_target_health(target_health: Option<&str>, paint: Paint) -> Option<String> {
+    target_health.map(|target_health| match target_health {
         IN_SERVICE => paint.faint(IN_SERVICE),
         other => paint.bad(&format!("balancer: {other}")),
     })

@@ -1,8 +1,8 @@
 //! The text output of `history`.
 
 use api::{
+    enum_label,
     v1::{HistoryResponse, Rollout, RolloutKind},
-    word,
 };
 use model::RolloutId;
 
@@ -33,7 +33,7 @@ pub(crate) fn history(history: &HistoryResponse, paint: Paint) -> String {
         };
         let by = rollout.by.as_ref().map(by).unwrap_or_default();
         let by = match &rollout.provenance {
-            Some(from) => format!("{by}, from {from}"),
+            Some(provenance) => format!("{by}, from {provenance}"),
             None => by,
         };
         table.row([
@@ -56,12 +56,12 @@ pub(crate) fn history(history: &HistoryResponse, paint: Paint) -> String {
 }
 
 fn kind(rollout: &Rollout) -> String {
-    let of = RolloutId(rollout.rollback_of.unwrap_or_default());
+    let reverted = RolloutId(rollout.rollback_of.unwrap_or_default());
     match (rollout.kind(), rollout.aborted) {
-        (RolloutKind::RollbackOf, false) => format!("rollback of {of}"),
-        (RolloutKind::RollbackOf, true) => format!("abort of {of}"),
+        (RolloutKind::RollbackOf, false) => format!("rollback of {reverted}"),
+        (RolloutKind::RollbackOf, true) => format!("abort of {reverted}"),
         (RolloutKind::Rollback, _) => "rollback".to_owned(),
         _ if rollout.reboot.is_some() => "reboot".to_owned(),
-        _ => word::<RolloutKind>(rollout.kind),
+        _ => enum_label::<RolloutKind>(rollout.kind),
     }
 }

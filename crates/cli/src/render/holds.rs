@@ -11,7 +11,7 @@ use super::{
     ids::shortened,
     paint::wrap,
     status::RenderOptions,
-    text::{seconds, some_of},
+    text::{join_truncated, seconds},
 };
 use crate::hold_guide;
 
@@ -48,6 +48,6 @@ pub(super) fn reason(HoldGroup { first, others }: &HoldGroup<'_>) -> String {
     if others.is_empty() {
         first.text.clone()
     } else {
-        format!("{}; also {}", first.text, some_of(others, MAX_LISTED_HOSTS))
+        format!("{}; also {}", first.text, join_truncated(others, MAX_LISTED_HOSTS))
     }
 }

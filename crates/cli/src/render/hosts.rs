@@ -3,11 +3,11 @@
 use std::fmt::Write as _;
 
 use api::{
+    enum_label,
     v1::{
         Availability, Change, HostFailure, HostPhase, HostStatus, Operator, PartState, Rollout, RolloutWord,
         ServiceStatus, Staging,
     },
-    word,
 };
 use model::termination::Initiator;
 
@@ -17,7 +17,7 @@ use super::{
     paint::{Paint, columns, has_command, pad, wrap},
     status::RenderOptions,
     system,
-    text::{failed, seconds, some_of},
+    text::{failed, join_truncated, seconds},
 };
 
 /// The phases shown in a host's progress indicator.
@@ -92,7 +92,7 @@ fn highest_memory(hosts: &[&HostStatus], paint: Paint) -> Option<String> {
 /// Groups idle hosts in the same state, so that they do not push the changing hosts off the screen.
 fn grouped_lines(service: &ServiceStatus, options: RenderOptions) -> Vec<Line<'_>> {
     let mut lines: Vec<Line<'_>> = Vec::new();
-    let folds = !options.all && GROUP_ABOVE < service.hosts.len();
+    let should_group = !options.all && service.hosts.len() > GROUP_ABOVE;
     let is_quiet = |host: &HostStatus| {
         let is_plain = host.last_failure.is_none() && health::line(host, false, options.paint).is_none();
         host.change.is_none() && (is_plain || !options.detailed)
@@ -101,7 +101,7 @@ fn grouped_lines(service: &ServiceStatus, options: RenderOptions) -> Vec<Line<'_
         let text = host_line(host, service, options.paint);
         let alike = lines
             .iter_mut()
-            .find(|line| folds && line.text == text && is_quiet(host) && is_quiet(line.hosts[0]));
+            .find(|line| should_group && line.text == text && is_quiet(host) && is_quiet(line.hosts[0]));
         match alike {
             Some(line) => line.hosts.push(host),
             None => lines.push(Line { hosts: vec![host], name: host.host.clone(), text }),
@@ -111,17 +111,17 @@ fn grouped_lines(service: &ServiceStatus, options: RenderOptions) -> Vec<Line<'_
     for mut line in lines {
         if line.hosts.len() < MIN_GROUP_SIZE {
             let text = line.text;
-            let one = |host| Line {
+            let single_line = |host| Line {
                 hosts: vec![host],
                 name: host.host.clone(),
                 text: format!("{text}{}", staging_progress(&[host], options.paint)),
             };
-            rendered.extend(line.hosts.into_iter().map(one));
+            rendered.extend(line.hosts.into_iter().map(single_line));
             continue;
         }
         line.name = format!("{} hosts", line.hosts.len());
         let names: Vec<&str> = line.hosts.iter().map(|host| host.host.as_str()).collect();
-        let names = options.paint.faint(&some_of(&names, MAX_LISTED_HOSTS));
+        let names = options.paint.faint(&join_truncated(&names, MAX_LISTED_HOSTS));
         line.text = format!("{}{}  {names}", line.text, staging_progress(&line.hosts, options.paint));
         rendered.push(line);
     }
@@ -130,8 +130,8 @@ fn grouped_lines(service: &ServiceStatus, options: RenderOptions) -> Vec<Line<'_
 
 /// A host's line, without its name.
 pub(super) fn host_line(host: &HostStatus, service: &ServiceStatus, paint: Paint) -> String {
-    let none = if service.is_system() { system::ORIGINAL } else { "-" };
-    let release = host.current.as_ref().map_or_else(|| none.to_owned(), |release| short(&release.id));
+    let no_release = if service.is_system() { system::ORIGINAL } else { "-" };
+    let release = host.current.as_ref().map_or_else(|| no_release.to_owned(), |release| short(&release.id));
     let mut parts = vec![pad(&availability(host, paint), 7), pad(&release, 12)];
     parts.extend(activity(host, service.active.as_ref(), paint));
     let other = host.health.as_ref().and_then(|health| health.other.as_ref());
@@ -160,8 +160,8 @@ pub(super) fn availability(host: &HostStatus, paint: Paint) -> String {
     if let Some(state) = system::state(host, paint) {
         return state;
     }
-    let word = word::<Availability>(host.availability);
-    if host.availability() == Availability::In { paint.good(&word) } else { paint.bad(&word) }
+    let label = enum_label::<Availability>(host.availability);
+    if host.availability() == Availability::In { paint.good(&label) } else { paint.bad(&label) }
 }
 
 /// The hosts' combined progress, such as "staging 12 of 40 paths, 80.0 of 200.0 MB". Omits unknown totals.
@@ -170,9 +170,11 @@ fn staging_progress(hosts: &[&HostStatus], paint: Paint) -> String {
     if staging.is_empty() {
         return String::new();
     }
-    let sum = |of: fn(&Staging) -> u64| staging.iter().map(|staging| of(staging)).sum::<u64>();
-    let (paths_done, paths) = (sum(|it| it.paths_done), sum(|it| it.paths));
-    let (bytes_done, bytes) = (sum(|it| it.bytes_done), sum(|it| it.bytes));
+    let sum = |field: fn(&Staging) -> u64| staging.iter().map(|staging| field(staging)).sum::<u64>();
+    let paths_done = sum(|it| it.paths_done);
+    let paths = sum(|it| it.paths);
+    let bytes_done = sum(|it| it.bytes_done);
+    let bytes = sum(|it| it.bytes);
     let paths = (paths != 0).then(|| format!("{paths_done} of {paths} paths"));
     let bytes = (bytes != 0).then(|| {
         let megabytes = |bytes: u64| bytes as f64 / 1e6;
@@ -190,22 +192,22 @@ fn is_parked(host: &HostStatus) -> bool {
 fn activity(host: &HostStatus, active: Option<&Rollout>, paint: Paint) -> Option<String> {
     let target = active.and_then(|active| active.target.as_ref()).map(|target| &*target.id);
     let is_reboot = active.is_some_and(|active| active.reboot.is_some());
-    if let Some(by) = host.excluded.as_ref().filter(|by| Initiator::named(&by.attribution()).is_some()) {
+    if let Some(by) = host.excluded.as_ref().filter(|by| Initiator::from_name(&by.attribution()).is_some()) {
         return Some(paint.busy(&attributed("taken out of service", by)));
     }
     if let Some(by) = &host.excluded {
-        let ends = format!("to undo: `deployinator hosts include {}`", host.host);
-        return Some(format!("{}; {ends}", paint.busy(&attributed("excluded", by))));
+        let undo_hint = format!("to undo: `deployinator hosts include {}`", host.host);
+        return Some(format!("{}; {undo_hint}", paint.busy(&attributed("excluded", by))));
     }
     let current = host.current.as_ref().map(|release| &*release.id);
-    let words = match &host.change {
+    let text = match &host.change {
         Some(change) if change.phase() == HostPhase::Parked && host.parked.is_none() => {
             format!("{} {}", paint.busy("stopped"), since(change))
         }
         Some(change) if change.phase() == HostPhase::Parked => {
             let by = host.parked.clone().unwrap_or_default();
-            let ends = format!("to undo: `deployinator hosts admit {}`", host.host);
-            format!("{}, {}; {ends}", paint.busy(&attributed("drained", &by)), since(change))
+            let undo_hint = format!("to undo: `deployinator hosts admit {}`", host.host);
+            format!("{}, {}; {undo_hint}", paint.busy(&attributed("drained", &by)), since(change))
         }
         Some(change) if change.for_system => paint.busy(&system::step(host)),
         Some(change) => describe_change(change, host.system.is_some(), is_reboot, paint),
@@ -224,11 +226,11 @@ fn activity(host: &HostStatus, active: Option<&Rollout>, paint: Paint) -> Option
         None if target.is_some() && target == current => paint.good("done"),
         None => return None,
     };
-    Some(words)
+    Some(text)
 }
 
-fn attributed(what: &str, by: &Operator) -> String {
-    format!("{what} by {}", super::text::by(by))
+fn attributed(action: &str, by: &Operator) -> String {
+    format!("{action} by {}", super::text::by(by))
 }
 
 fn since(change: &Change) -> String {
@@ -269,12 +271,13 @@ fn describe_change(change: &Change, is_system: bool, is_reboot: bool, paint: Pai
 fn describe_failure(service: &ServiceStatus, failure: &HostFailure, paint: Paint) -> String {
     let active = service.active.as_ref();
     let target = active.and_then(|active| active.target.as_ref()).map(|target| &target.id);
-    let halted = active.is_some_and(|active| active.phase_word() == RolloutWord::Halted);
+    let halted = active.is_some_and(|active| active.phase_kind() == RolloutWord::Halted);
     if halted || (failure.release.is_some() && failure.release.as_ref() == target) {
         return format!("  {}", failed(failure, service.is_system(), paint));
     }
     let release = failure.release.as_deref().map_or_else(|| "a release".to_owned(), short);
-    let (phase, reason) = (system::phase(failure.phase, service.is_system()), &failure.reason);
+    let phase = system::phase(failure.phase, service.is_system());
+    let reason = &failure.reason;
     paint.faint(&format!("    {release} failed here earlier, while {phase}: {reason}"))
 }
 

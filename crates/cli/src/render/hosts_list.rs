@@ -74,8 +74,8 @@ fn on_host(service: &ServiceStatus, host: &str, paint: Paint) -> Option<String> 
 
 /// Summarizes a service on a host: availability, release, and any change, exclusion or drain.
 fn service_summary(host: &HostStatus, paint: Paint) -> String {
-    let none = if host.system.is_some() { system::ORIGINAL } else { "(not deployed)" };
-    let release = host.current.as_ref().map_or_else(|| none.to_owned(), |release| short(&release.id));
+    let no_release = if host.system.is_some() { system::ORIGINAL } else { "(not deployed)" };
+    let release = host.current.as_ref().map_or_else(|| no_release.to_owned(), |release| short(&release.id));
     let mut text = format!("{} {release}", availability(host, paint));
     let is_parked = host.phase() == Some(HostPhase::Parked);
     if host.change.is_some() && !is_parked {

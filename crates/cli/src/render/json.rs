@@ -1,6 +1,7 @@
 //! JSON output, as documented in docs/json.md: protocol messages, adapted to stay compatible with 0.1.0.
 //!
-//! Fields that are not mentioned here pass through unchanged, so a new protocol field needs no code.
+//! Fields that are not mentioned here pass through unchanged, so a new protocol field needs no code. Released names
+//! cannot change, such as `why` for a rollout's kind and `begun` for an accepted rollout.
 
 mod events;
 
@@ -28,8 +29,8 @@ pub(super) fn to_object(message: &impl Serialize) -> Object {
 }
 
 /// Overrides fields. A value of `None` removes the field.
-fn with_fields<const N: usize>(mut fields: Object, others: [(&str, Option<Value>); N]) -> Value {
-    for (name, value) in others {
+fn with_fields<const N: usize>(mut fields: Object, overrides: [(&str, Option<Value>); N]) -> Value {
+    for (name, value) in overrides {
         match value {
             Some(value) => drop(fields.insert(name.to_owned(), value)),
             None => drop(fields.remove(name)),
@@ -67,7 +68,7 @@ pub(crate) fn gap(gap: &v1::Gap) -> Value {
     with_fields(to_object(gap), [("item", Some("gap".into()))])
 }
 
-pub(crate) fn begun(services: &[ServiceName], pushed: &v1::PushResponse) -> Value {
+pub(crate) fn rollout_started(services: &[ServiceName], pushed: &v1::PushResponse) -> Value {
     with_fields(
         to_object(pushed),
         [
@@ -143,7 +144,7 @@ fn service(service: &ServiceStatus) -> Value {
         [
             // Only `policy show` prints the policy.
             ("policy", None),
-            ("condition", Some(service.capacity().condition.word().into())),
+            ("condition", Some(service.capacity().condition.label().into())),
             ("needs_person", Some(service.needs_person().into())),
             ("active", or_null(service.active.as_ref(), rollout)),
             ("next", or_null(service.next.as_ref(), rollout)),
@@ -175,9 +176,9 @@ fn by_service<T>(
     items: impl Fn(&ServiceStatus) -> &[T],
     write: impl Fn(&T) -> Value,
 ) -> Value {
-    let of = |service: &ServiceStatus| items(service).iter().map(&write).collect();
+    let items_json = |service: &ServiceStatus| items(service).iter().map(&write).collect();
     let lists: BTreeMap<&str, Vec<Value>> =
-        status.services.iter().map(|service| (&*service.service, of(service))).collect();
+        status.services.iter().map(|service| (&*service.service, items_json(service))).collect();
     json!({ name: lists, "stale": status.why_stale() })
 }
 
@@ -192,8 +193,8 @@ pub(super) fn schemas(status: &StatusResponse) -> Value {
 }
 
 fn databases(status: &StatusResponse) -> Value {
-    let of = |it: &ServiceStatus| (it.service.clone(), database(&it.database.clone().unwrap_or_default()));
-    status.services.iter().map(of).collect()
+    let entry = |it: &ServiceStatus| (it.service.clone(), database(&it.database.clone().unwrap_or_default()));
+    status.services.iter().map(entry).collect()
 }
 
 fn database(database: &v1::Database) -> Value {
@@ -210,15 +211,16 @@ pub(super) fn quarantine(status: &StatusResponse) -> Value {
 }
 
 pub(super) fn policies(status: &StatusResponse) -> Value {
-    let of = |service: &ServiceStatus| (service.service.clone(), policy(&service.effective_policy()));
-    let policies: BTreeMap<String, Value> = status.services.iter().map(of).collect();
+    let entry = |service: &ServiceStatus| (service.service.clone(), policy(&service.effective_policy()));
+    let policies: BTreeMap<String, Value> = status.services.iter().map(entry).collect();
     let system = status.system.as_ref().map(|system| policy(&system.effective_policy()));
     json!({ "policies": policies, "system": system, "stale": status.why_stale() })
 }
 
 /// Nests the deadlines in a `deadlines` object.
 fn policy(policy: &v1::Policy) -> Value {
-    let (mut keys, mut deadlines) = (Object::new(), Object::new());
+    let mut keys = Object::new();
+    let mut deadlines = Object::new();
     for (key, value) in to_object(policy) {
         match key.strip_suffix("_deadline_ms") {
             Some(deadline) => deadlines.insert(format!("{deadline}_ms"), value),
@@ -233,41 +235,45 @@ pub(super) fn cluster(cluster: &ClusterShowResponse) -> Value {
 }
 
 pub(super) fn hosts(cluster: &ClusterShowResponse, status: &StatusResponse) -> Value {
-    let of = |known: &v1::FleetHost| {
+    let entry = |member: &v1::FleetHost| {
         let on_host =
-            |service: &ServiceStatus| Some((service.service.clone(), host(service.host(&known.host)?)));
+            |service: &ServiceStatus| Some((service.service.clone(), host(service.host(&member.host)?)));
         let services: BTreeMap<String, Value> = status.services.iter().filter_map(on_host).collect();
         with_fields(
-            to_object(known),
+            to_object(member),
             [
-                ("role", Some(cluster.role_of(&known.host).into())),
-                ("silent", Some(cluster.silent.contains(&known.host).into())),
-                ("system", or_null(status.system.as_ref().and_then(|it| it.host(&known.host)), host)),
+                ("role", Some(cluster.role_of(&member.host).into())),
+                ("silent", Some(cluster.silent.contains(&member.host).into())),
+                ("system", or_null(status.system.as_ref().and_then(|it| it.host(&member.host)), host)),
                 ("services", Some(json!(services))),
             ],
         )
     };
-    json!({ "hosts": to_array(&cluster.hosts, of), "stale": cluster.why_stale().or(status.why_stale()) })
+    json!({ "hosts": to_array(&cluster.hosts, entry), "stale": cluster.why_stale().or(status.why_stale()) })
 }
 
-pub(super) fn backup(about: &v1::Backup, file: &str) -> Value {
-    with_fields(with_staleness(about), [("item", Some("backup".into())), ("file", Some(file.into()))])
+pub(super) fn backup(metadata: &v1::Backup, file: &str) -> Value {
+    with_fields(with_staleness(metadata), [("item", Some("backup".into())), ("file", Some(file.into()))])
 }
 
-pub(super) fn recovery(recovery: &v1::ClusterRecoverResponse, answers: bool, next: &[String]) -> Value {
-    let some = |text: &String| Some(json!(Some(text).filter(|text| !text.is_empty())));
+/// In the output, a voter's `holds` is the last revision in its log, and `answers` is whether the new cluster responds.
+pub(super) fn recovery(recovery: &v1::ClusterRecoverResponse, responding: bool, next: &[String]) -> Value {
+    let non_empty = |text: &String| Some(json!(Some(text).filter(|text| !text.is_empty())));
     let voter = |voter: &v1::RecoveredVoter| {
-        let holds = voter.answers.then_some(voter.revision);
-        with_fields(to_object(voter), [("holds", Some(json!(holds))), ("answers", None), ("revision", None)])
+        let revision = voter.answers.then_some(voter.revision);
+        with_fields(
+            to_object(voter),
+            [("holds", Some(json!(revision))), ("answers", None), ("revision", None)],
+        )
     };
     with_fields(
         to_object(recovery),
         [
             ("item", Some("recovery".into())),
-            ("cluster", some(&recovery.cluster)),
-            ("replaces", some(&recovery.replaces)),
+            ("cluster", non_empty(&recovery.cluster)),
+            ("replaces", non_empty(&recovery.replaces)),
             ("voters", to_array(&recovery.voters, voter)),
-            ("answers", Some(answers.into())),
+            ("answers", Some(responding.into())),
             ("next", Some(json!(next))),
         ],
     )
@@ -286,7 +292,7 @@ pub(super) fn preview(preview: &PreviewPushResponse) -> Value {
             ("rollout", rollout_name(preview.other)),
             ("replaces", rollout_name(preview.replaces)),
             ("superseded_by", rollout_name(preview.superseded_by)),
-            ("migration", or_null(preview.migration.as_ref(), migration_ahead)),
+            ("migration", or_null(preview.migration.as_ref(), planned_migration)),
             ("waves", to_array(&preview.waves, wave)),
             ("holds", to_array(&preview.holds, hold)),
             ("outcome", Some(json!(outcome))),
@@ -295,20 +301,21 @@ pub(super) fn preview(preview: &PreviewPushResponse) -> Value {
     )
 }
 
-fn migration_ahead(ahead: &v1::MigrationAhead) -> Value {
-    let mut fields = to_object(ahead);
-    let is = fields.remove("word").unwrap_or_default();
+/// The protocol field `word` says whether the migration would run. The output calls it `is`.
+fn planned_migration(planned: &v1::MigrationAhead) -> Value {
+    let mut fields = to_object(planned);
+    let plan = fields.remove("word").unwrap_or_default();
     // Omit the fields that are set only if the migration runs.
     fields.retain(|_, value| !value.is_null());
-    with_fields(fields, [("is", Some(is))])
+    with_fields(fields, [("is", Some(plan))])
 }
 
-pub(super) fn log_lines(service: &str, of: &LogLines) -> Vec<Value> {
-    let mut shared = to_object(&LogLines { lines: Vec::new(), ..of.clone() });
+pub(super) fn log_lines(service: &str, batch: &LogLines) -> Vec<Value> {
+    let mut shared = to_object(&LogLines { lines: Vec::new(), ..batch.clone() });
     shared.remove("lines");
     shared.extend([("item".to_owned(), "line".into()), ("service".to_owned(), service.into())]);
     let line = |line: &LogLine| shared.clone().into_iter().chain(to_object(line)).collect();
-    of.lines.iter().map(line).collect()
+    batch.lines.iter().map(line).collect()
 }
 
 pub(super) fn log_gap(service: &str, gap: &LogGap) -> Value {
@@ -337,15 +344,15 @@ fn state(rollout: &v1::Rollout) -> String {
 }
 
 /// Converts to snake case, such as "not_needed".
-fn snake(word: &str) -> Value {
-    word.replace(' ', "_").into()
+fn snake_case(label: &str) -> Value {
+    label.replace(' ', "_").into()
 }
 
-fn rollout_kind(kind: i32, of: Option<u64>, aborted: bool) -> Value {
-    let word = snake(&code::<v1::RolloutKind>(kind));
-    match of {
+fn rollout_kind(kind: i32, rollback_of: Option<u64>, aborted: bool) -> Value {
+    let label = snake_case(&code::<v1::RolloutKind>(kind));
+    match rollback_of {
         Some(rollout) => json!({ "rollback_of": { "rollout": rollout, "aborted": aborted } }),
-        None => word,
+        None => label,
     }
 }
 
@@ -355,7 +362,7 @@ fn migration_state(state: &v1::MigrationState) -> Value {
         v1::MigrationWord::Running => json!({ "running": { "host": host, "started": started } }),
         v1::MigrationWord::Failed => json!({ "failed": { "reason": reason, "tail": tail } }),
         v1::MigrationWord::Unknown => json!({ "unknown": { "host": host, "reason": reason, "tail": tail } }),
-        _ => snake(&code::<v1::MigrationWord>(state.word)),
+        _ => snake_case(&code::<v1::MigrationWord>(state.word)),
     }
 }
 

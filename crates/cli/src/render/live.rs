@@ -4,7 +4,7 @@ use std::{io::Write as _, os::fd::AsFd};
 
 use rustix::termios::tcgetwinsize;
 
-use super::paint::{columns, cut, has_command};
+use super::paint::{columns, has_command, truncate};
 
 /// Used if the terminal does not report its size.
 const DEFAULT_WIDTH: usize = 100;
@@ -52,7 +52,7 @@ impl Live {
         self.drawn_rows = 0;
         for line in self.frame.lines() {
             // Let the terminal wrap a command, so that it can still be pasted.
-            let line = if has_command(line) { line.to_owned() } else { cut(line, width) };
+            let line = if has_command(line) { line.to_owned() } else { truncate(line, width) };
             let rows = columns(&line).div_ceil(width).max(1);
             // A frame taller than the screen could not be erased.
             if height.saturating_sub(2) < self.drawn_rows + rows {

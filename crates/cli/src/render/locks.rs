@@ -44,7 +44,7 @@ impl Lock {
     }
 
     /// A one-line description, for the confirmation prompt.
-    pub(crate) fn sentence(&self) -> String {
+    pub(crate) fn summary(&self) -> String {
         let since = self.since_ms.map(|since| format!(" since {} UTC", date(since))).unwrap_or_default();
         let silent = match self.silent_ms {
             Some(silent) => format!("unreachable for {}", seconds(silent)),
@@ -55,10 +55,10 @@ impl Lock {
 }
 
 pub(crate) fn locks_of(service: &ServiceStatus) -> Vec<Lock> {
-    let silent_ms = |host: &str| service.host(host).and_then(|found| found.silent_ms);
-    let ends = |host: &str, otherwise: &str| {
+    let silent_ms = |host: &str| service.host(host).and_then(|status| status.silent_ms);
+    let ends_when = |host: &str, fallback: &str| {
         let hold = hold_of(&service.holds, host);
-        hold.map_or_else(|| otherwise.to_owned(), |hold| hold.ends_when.clone())
+        hold.map_or_else(|| fallback.to_owned(), |hold| hold.ends_when.clone())
     };
     let migration = service.migration_lock.iter().map(|lock| Lock {
         service: service.service.clone(),
@@ -73,7 +73,7 @@ pub(crate) fn locks_of(service: &ServiceStatus) -> Vec<Lock> {
             other => format!("running {other}"),
         },
         silent_ms: silent_ms(&lock.host),
-        ends_when: ends(&lock.host, &format!("{} exits or times out", lock.program_name())),
+        ends_when: ends_when(&lock.host, &format!("{} exits or times out", lock.program_name())),
     });
     let slots = service.hosts.iter().filter_map(|host| {
         let change = host.change.as_ref()?;
@@ -93,7 +93,7 @@ pub(crate) fn locks_of(service: &ServiceStatus) -> Vec<Lock> {
                 HostPhase::Parked => {
                     format!("you end the maintenance: `deployinator hosts admit {}`", host.host)
                 }
-                _ => ends(&host.host, "the host finishes, or a step times out"),
+                _ => ends_when(&host.host, "the host finishes, or a step times out"),
             },
         })
     });
@@ -114,13 +114,13 @@ pub(crate) fn locks_of(service: &ServiceStatus) -> Vec<Lock> {
 
 /// The most informative hold for a lock's holder.
 fn hold_of<'a>(holds: &'a [Hold], host: &str) -> Option<&'a Hold> {
-    let of_host =
+    let find_hold =
         |name: &&str| holds.iter().find(|hold| hold.name == **name && hold.host.as_deref() == Some(host));
-    ["host_silent", "host_stuck", "migrating", "changing", "system_change"].iter().find_map(of_host)
+    ["host_silent", "host_stuck", "migrating", "changing", "system_change"].iter().find_map(find_hold)
 }
 
 fn migration_activity(service: &ServiceStatus, holder: &str) -> String {
-    let states = service.migrations.iter().filter_map(|known| known.state.as_ref());
+    let states = service.migrations.iter().filter_map(|migration| migration.state.as_ref());
     let mut running = states.filter(|state| state.word() == MigrationWord::Running);
     match running.find(|state| state.host.as_deref() == Some(holder)).map(|state| state.started) {
         Some(true) => "running bin/migrate".to_owned(),
@@ -168,6 +168,7 @@ pub(super) fn json(status: &StatusResponse) -> Value {
             "fence": lock.fence,
             "release": lock.release,
             "since_ms": lock.since_ms,
+            // `does` is the released name for the holder's activity.
             "does": lock.activity,
             "silent_ms": lock.silent_ms,
             "ends_when": lock.ends_when,

@@ -3,12 +3,11 @@
 use std::{collections::BTreeSet, fmt::Write as _};
 
 use api::{
-    Attempt, LogKey, WaitNotice,
+    Attempt, LogKey, WaitNotice, enum_label,
     v1::{LogGap, LogHost, LogLine, LogLines, LogStream},
-    word,
 };
 use chrono::{DateTime, SecondsFormat};
-use model::{ServiceName, output::neutral};
+use model::{ServiceName, output::sanitize};
 use serde_json::json;
 
 use super::{
@@ -82,7 +81,7 @@ impl Printer {
 
     /// Records whether the host runs several instances.
     pub(crate) fn log_places(&mut self, service: &ServiceName, host: &LogHost) {
-        if host.places.iter().any(|place| 0 < place.instance % LogKey::BESIDE) {
+        if host.places.iter().any(|place| place.instance % LogKey::SECOND_PORT_INSTANCE > 0) {
             self.columns.multi_instance.insert((service.clone(), host.host.clone()));
         }
     }
@@ -117,11 +116,11 @@ impl Printer {
     }
 
     /// Reports that no agent is responding. Text goes to stderr.
-    pub(crate) fn log_unavailable(&mut self, waits: &WaitNotice) {
+    pub(crate) fn log_unavailable(&mut self, notice: &WaitNotice) {
         if self.json {
-            return self.status_unavailable(waits);
+            return self.status_unavailable(notice);
         }
-        to_stderr(&format!("({})", waits.reason));
+        to_stderr(&format!("({})", notice.reason));
     }
 
     /// Warns that the time filter could not apply to lines of these hosts, if there are any.
@@ -148,8 +147,8 @@ impl Printer {
         until_ms: Option<u64>,
     ) {
         if !self.json {
-            let bound = |word, at_ms: Option<u64>| {
-                at_ms.map(|at_ms| format!(" {word} {}", timestamp(at_ms))).unwrap_or_default()
+            let bound = |label, at_ms: Option<u64>| {
+                at_ms.map(|at_ms| format!(" {label} {}", timestamp(at_ms))).unwrap_or_default()
             };
             to_stderr(&format!(
                 "no log lines of {} match{}{}",
@@ -174,7 +173,7 @@ impl Columns {
     /// A line's prefix, such as "web h1       dir-86f0b2eb #3   serve    │". An instance appears as "h1/2".
     fn label(&mut self, service: &ServiceName, batch: &LogLines, paint: Paint) -> String {
         let release = batch.release.as_deref().map_or_else(|| "?".to_owned(), short);
-        let kind = if batch.restored { "restored".to_owned() } else { word::<LogStream>(batch.stream) };
+        let kind = if batch.restored { "restored".to_owned() } else { enum_label::<LogStream>(batch.stream) };
         let kind = pad(batch.task.as_ref().unwrap_or(&kind), KIND_WIDTH);
         let painted = match (batch.restored, batch.stream()) {
             (true, _) => paint.busy(&kind),
@@ -196,7 +195,7 @@ impl Columns {
 
     fn host(&mut self, service: &ServiceName, log_key: &LogKey) -> String {
         let multi_instance = self.multi_instance.contains(&(service.clone(), log_key.host.clone()));
-        let name = match (log_key.instance.checked_sub(LogKey::BESIDE), multi_instance) {
+        let name = match (log_key.instance.checked_sub(LogKey::SECOND_PORT_INSTANCE), multi_instance) {
             (None, false) => log_key.host.clone(),
             (None, true) => format!("{}/{}", log_key.host, log_key.instance),
             (Some(_), false) => format!("{}/b", log_key.host),
@@ -208,7 +207,7 @@ impl Columns {
 }
 
 fn line_text(line: &LogLine, restored: bool, paint: Paint) -> String {
-    let text = neutral(&line.text);
+    let text = sanitize(&line.text);
     let mut shown = if restored { paint.busy(&text) } else { text.into_owned() };
     if line.continued {
         shown.insert_str(0, &paint.faint("… "));
@@ -220,8 +219,9 @@ fn line_text(line: &LogLine, restored: bool, paint: Paint) -> String {
 }
 
 fn gap_text(gap: &LogGap) -> String {
-    let (from, to) = (gap.from.clone().unwrap_or_default(), gap.to.clone().unwrap_or_default());
-    let stream = word::<LogStream>(from.stream);
+    let from = gap.from.clone().unwrap_or_default();
+    let to = gap.to.clone().unwrap_or_default();
+    let stream = enum_label::<LogStream>(from.stream);
     match gap.lost_bytes {
         Some(lost) => format!("(gap: {lost} bytes of {stream} #{} are no longer kept)", to.attempt),
         None if from.attempt == to.attempt => {
@@ -279,10 +279,10 @@ mod tests {
 
     #[test]
     fn program_output_cannot_control_terminal() {
-        assert_eq!(neutral("plain\ttext ü"), "plain\ttext ü");
-        assert_eq!(neutral("\x1b[31mred\x07\x7f\r\0"), "^[[31mred^G^?^M^@");
-        assert_eq!(neutral("windows\r"), "windows");
-        assert_eq!(neutral("\u{9b}2J a\u{202e}b\u{2028}"), "<U+009B>2J a<U+202E>b<U+2028>");
+        assert_eq!(sanitize("plain\ttext ü"), "plain\ttext ü");
+        assert_eq!(sanitize("\x1b[31mred\x07\x7f\r\0"), "^[[31mred^G^?^M^@");
+        assert_eq!(sanitize("windows\r"), "windows");
+        assert_eq!(sanitize("\u{9b}2J a\u{202e}b\u{2028}"), "<U+009B>2J a<U+202E>b<U+2028>");
         let coloured = LogLines { lines: vec![line("\x1b[31m"), line("b")], ..source(false) };
         let texts: Vec<_> = log_lines("web", &coloured).iter().map(|line| line["text"].clone()).collect();
         assert_eq!(texts, ["\x1b[31m", "b"], "raw output is unchanged");

@@ -65,7 +65,7 @@ pub(crate) use self::{
     progress::ProgressMeter,
     recovery::{BackupResult, RecoveryResult, describe_backup, describe_data_loss},
     status_feed::StatusFeed,
-    text::{date, host_phase, some_of},
+    text::{date, host_phase, join_truncated},
 };
 use self::{fleet_options::with_fleet_options, live::Live, paint::Paint};
 use crate::{
@@ -75,13 +75,13 @@ use crate::{
 
 /// Redacts, sanitizes and wraps a line for stderr.
 pub(crate) fn format_for_stderr(line: &str) -> String {
-    let line = output::neutral_lines(&output::redact(line));
+    let line = output::sanitize_lines(&output::redact(line));
     output::without_commands(&lay_out(&line, live::columns_of(std::io::stderr()), 4)).into_owned()
 }
 
 /// Shortens ids. On a terminal, also wraps lines and puts each suggested command on its own line.
 fn lay_out(text: &str, width: Option<usize>, indent: usize) -> String {
-    // Agents suggest the `release` alias, for compatibility with the CLIs of 0.1.0 and 0.2.0.
+    // Agents suggest the old alias `quarantine release`, which the CLIs of 0.1.0 and 0.2.0 need. Show the current name.
     let renamed = |line: &str| {
         let (ours, output) = line.split_at(line.find(paint::GUTTER).unwrap_or(line.len()));
         ours.replace("deployinator quarantine release ", "deployinator quarantine lift ") + output
@@ -95,7 +95,7 @@ pub(crate) fn warn(text: &str) {
     to_stderr(&format_for_stderr(&format!("warning: {text}")));
 }
 
-/// Prints a line to standard error. Unlike `eprintln!`, it does not panic if the reader has left.
+/// Prints a line to standard error. Unlike `eprintln!`, it does not panic if the pipe is closed.
 pub(crate) fn to_stderr(line: &str) {
     let _ = writeln!(std::io::stderr(), "{line}");
 }
@@ -118,7 +118,7 @@ pub(crate) struct Printer {
     names_services: bool,
     /// The gate holds that a watch has printed and that still apply, by service and text.
     announced: Vec<(String, String)>,
-    deploy: deploy::Deploy,
+    deploy: deploy::DeployProgress,
 }
 
 impl Printer {
@@ -139,7 +139,7 @@ impl Printer {
             closed: false,
             names_services: false,
             announced: Vec::new(),
-            deploy: deploy::Deploy::new(),
+            deploy: deploy::DeployProgress::new(),
         }
     }
 
@@ -158,7 +158,7 @@ impl Printer {
 
     /// Records a write error instead of failing, so that a closed pipe does not hide the result of a command.
     fn write(&mut self, text: &str) {
-        let text = if self.json { output::neutral_json(text) } else { output::without_commands(text) };
+        let text = if self.json { output::sanitize_json(text) } else { output::without_commands(text) };
         let written = writeln!(std::io::stdout(), "{text}");
         self.closed |= written.is_err();
     }
@@ -175,8 +175,8 @@ impl Printer {
     }
 
     pub(crate) fn holds(&mut self, holds: &[(&str, &str)]) {
-        let object = |(name, says): &(&str, &str)| json!({ "name": name, "says": says });
-        let line = |(name, says): &(&str, &str)| format!("{name:<24}{says}");
+        let object = |(name, summary): &(&str, &str)| json!({ "name": name, "says": summary });
+        let line = |(name, summary): &(&str, &str)| format!("{name:<24}{summary}");
         let text = || holds.iter().map(line).collect::<Vec<_>>().join("\n");
         self.print(|| json!({ "holds": holds.iter().map(object).collect::<Vec<_>>() }), |_| text());
     }
@@ -205,9 +205,9 @@ impl Printer {
         self.print(|| locks::json(status), |paint| locks::text(status, paint));
     }
 
-    /// `none` is the text to print if there are no migrations.
-    pub(crate) fn migrations(&mut self, status: &StatusResponse, none: &str) {
-        self.print(|| json::migrations(status), |paint| migrations::migrations(status, none, paint));
+    /// Prints `empty_message` if there are no migrations.
+    pub(crate) fn migrations(&mut self, status: &StatusResponse, empty_message: &str) {
+        self.print(|| json::migrations(status), |paint| migrations::migrations(status, empty_message, paint));
     }
 
     pub(crate) fn schemas(&mut self, status: &StatusResponse) {
@@ -223,8 +223,8 @@ impl Printer {
     }
 
     /// Text output is only the path, so that scripts can pass it to the next command.
-    pub(crate) fn packed(&mut self, archived: &PackResult) {
-        let PackResult { path, packed } = archived;
+    pub(crate) fn packed(&mut self, result: &PackResult) {
+        let PackResult { path, packed } = result;
         let dirstore::Packed { sha256, bytes, release } = packed;
         let file = path.display().to_string();
         let json =
@@ -234,21 +234,28 @@ impl Printer {
 
     pub(crate) fn backup(&mut self, saved: &BackupResult) {
         self.print(
-            || json::backup(&saved.about, &saved.path.display().to_string()),
+            || json::backup(&saved.metadata, &saved.path.display().to_string()),
             |paint| recovery::backup_text(saved, paint),
         );
     }
 
-    pub(crate) fn recovery(&mut self, rebuilt: &RecoveryResult) {
+    pub(crate) fn recovery(&mut self, result: &RecoveryResult) {
         self.print(
-            || json::recovery(&rebuilt.recovery, rebuilt.answers, &recovery::next(rebuilt)),
-            |paint| recovery::recovery_text(rebuilt, paint),
+            || json::recovery(&result.recovery, result.responding, &recovery::next_steps(result)),
+            |paint| recovery::recovery_text(result, paint),
         );
     }
 
     /// Prints the saved fleets, and marks the default.
-    pub(crate) fn fleets(&mut self, fleets: &[(Result<SavedFleet, Failure>, String)], used: Option<&str>) {
-        self.print(|| fleets::json(fleets, used), |paint| fleets::text(fleets, used, paint));
+    pub(crate) fn fleets(
+        &mut self,
+        fleets: &[(Result<SavedFleet, Failure>, String)],
+        default_fleet: Option<&str>,
+    ) {
+        self.print(
+            || fleets::json(fleets, default_fleet),
+            |paint| fleets::text(fleets, default_fleet, paint),
+        );
     }
 
     pub(crate) fn done(&mut self, done: &Done) {
@@ -268,22 +275,22 @@ impl Printer {
         let json = || json!({ "item": "reached", "host": host, "services": services, "state": state });
         let subject =
             host.map(HostId::as_str).or(services.first().map(ServiceName::as_str)).unwrap_or_default();
-        let shown = if state == "parked" { "drained" } else { state };
-        self.print(json, |paint| format!("{subject} is {}", paint.good(shown)));
+        let label = if state == "parked" { "drained" } else { state };
+        self.print(json, |paint| format!("{subject} is {}", paint.good(label)));
     }
 
-    pub(crate) fn preview(&mut self, shown: &PreviewPushResponse) {
-        self.print(|| json::preview(shown), |paint| preview::text(shown, paint));
+    pub(crate) fn preview(&mut self, response: &PreviewPushResponse) {
+        self.print(|| json::preview(response), |paint| preview::text(response, paint));
     }
 
     pub(crate) fn rollout_started(&mut self, services: &[ServiceName], pushed: &PushResponse, waits: bool) {
         self.deploy.is_brief = self.live.is_some() && !services.iter().any(ServiceName::is_system);
-        self.deploy.timeline.is_own = !pushed.joined;
+        self.deploy.timeline.includes_request = !pushed.joined;
         pushed.warnings.iter().for_each(|warning| warn(warning));
         if self.json {
-            self.write(&json::begun(services, pushed).to_string());
+            self.write(&json::rollout_started(services, pushed).to_string());
         } else {
-            self.wrapped_line(&text::begun(services, pushed, waits), 2);
+            self.wrapped_line(&text::rollout_started(services, pushed, waits), 2);
         }
     }
 

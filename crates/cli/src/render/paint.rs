@@ -55,11 +55,13 @@ pub(crate) fn columns(text: &str) -> usize {
 }
 
 /// Truncates a text to `width` columns, and resets its colours.
-pub(crate) fn cut(text: &str, width: usize) -> String {
+pub(crate) fn truncate(text: &str, width: usize) -> String {
     if columns(text) <= width {
         return text.to_owned();
     }
-    let (mut out, mut used, mut escaped) = (String::new(), 0, false);
+    let mut out = String::new();
+    let mut used = 0;
+    let mut escaped = false;
     for c in text.chars() {
         match (c, escaped) {
             ('\x1b', _) => escaped = true,
@@ -84,26 +86,28 @@ pub(crate) fn wrap(text: &str, width: Option<usize>, indent: usize) -> String {
 }
 
 fn wrap_line(line: &str, width: usize, indent: usize) -> String {
-    let suggests = !line.contains(GUTTER) && words(line).any(|word| command(word).is_some());
-    if (columns(line) <= width && !suggests) || command(line.trim_start()).is_some() {
+    let suggests_command = !line.contains(GUTTER) && words(line).any(|word| command(word).is_some());
+    if (columns(line) <= width && !suggests_command) || command(line.trim_start()).is_some() {
         return line.to_owned();
     }
     // Repeat the gutter, so that wrapped program output cannot be mistaken for the CLI's own.
     let gutter = if line.contains(GUTTER) { format!("{GUTTER} ") } else { String::new() };
-    let (mut out, mut used, mut fresh) = (String::new(), 0, true);
+    let mut out = String::new();
+    let mut used = 0;
+    let mut at_line_start = true;
     for word in words(line) {
-        let command = command(word).filter(|_| suggests);
-        let needed = columns(word) + usize::from(!fresh);
-        let is_full = width < used + needed && 0 < columns(word);
+        let command = command(word).filter(|_| suggests_command);
+        let needed = columns(word) + usize::from(!at_line_start);
+        let is_full = width < used + needed && columns(word) > 0;
         if !out.trim().is_empty() && (is_full || command.is_some()) {
-            let kept = out.trim_end_matches(' ').len();
-            out.truncate(kept);
+            let trimmed_len = out.trim_end_matches(' ').len();
+            out.truncate(trimmed_len);
             out.push('\n');
             out.push_str(&" ".repeat(indent + if command.is_some() { 2 } else { 0 }));
             out.push_str(&gutter);
-            (used, fresh) = (indent + columns(&gutter), true);
+            (used, at_line_start) = (indent + columns(&gutter), true);
         }
-        if !fresh {
+        if !at_line_start {
             out.push(' ');
             used += 1;
         }
@@ -114,7 +118,7 @@ fn wrap_line(line: &str, width: usize, indent: usize) -> String {
             out.push_str(word);
             used += columns(word);
         }
-        fresh = false;
+        at_line_start = false;
     }
     out
 }
@@ -144,11 +148,12 @@ pub(super) fn has_command(line: &str) -> bool {
 
 /// Splits at spaces, but not inside backticks: a command that is broken over lines cannot be pasted.
 fn words(line: &str) -> impl Iterator<Item = &str> {
-    let (mut ticks_left, mut quoted) = (line.matches('`').count(), false);
+    let mut ticks_left = line.matches('`').count();
+    let mut quoted = false;
     line.split(move |c| {
         if c == '`' {
             ticks_left -= 1;
-            quoted = !quoted && 0 < ticks_left;
+            quoted = !quoted && ticks_left > 0;
         }
         c == ' ' && !quoted
     })
@@ -168,9 +173,9 @@ mod tests {
         let painted = Paint { colored: true }.good("four");
         assert_eq!(columns(&painted), 4);
         assert_eq!(columns(&pad(&painted, 6)), 6);
-        assert_eq!(columns(&cut(&painted, 3)), 3);
-        assert_eq!(cut("four", 4), "four");
-        assert_eq!(cut("fourteen", 4), "fou…");
+        assert_eq!(columns(&truncate(&painted, 3)), 3);
+        assert_eq!(truncate("four", 4), "four");
+        assert_eq!(truncate("fourteen", 4), "fou…");
     }
 
     #[test]
@@ -185,20 +190,20 @@ mod tests {
 
     #[test]
     fn command_gets_own_line_and_fitting_indent() {
-        let shown = |text: &str| copyable(&wrap(&wrap(text, Some(40), 8), Some(40), 4), Some(40));
+        let render = |text: &str| copyable(&wrap(&wrap(text, Some(40), 8), Some(40), 4), Some(40));
         assert_eq!(
-            shown("see `deployinator status`; or wait"),
+            render("see `deployinator status`; or wait"),
             "see\n          deployinator status\n        or wait"
         );
         let long = "deployinator hosts remove h2 --reason W";
-        assert_eq!(shown(&format!("gone: `{long}`")), format!("gone:\n {long}"));
+        assert_eq!(render(&format!("gone: `{long}`")), format!("gone:\n {long}"));
         assert_eq!(
-            shown("  │ run `deployinator status`"),
+            render("  │ run `deployinator status`"),
             "  │ run `deployinator status`",
             "program output should be unchanged"
         );
         assert_eq!(
-            shown("  │ a long line of output that says to run `deployinator status`"),
+            render("  │ a long line of output that says to run `deployinator status`"),
             "  │ a long line of output that says to\n        │ run `deployinator status`"
         );
     }

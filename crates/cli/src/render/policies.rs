@@ -5,9 +5,8 @@ mod tables;
 use std::{fmt::Write as _, time::Duration};
 
 use api::{
-    MaybeStale as _, Texts as _,
+    MaybeStale as _, Texts as _, enum_label,
     v1::{AfterCanary, HostOrder, MigratePer, OnFailure, Policy, StatusResponse},
-    word,
 };
 use model::output;
 
@@ -19,7 +18,7 @@ impl Printer {
         let text = if self.json {
             json::policies(status).to_string()
         } else {
-            output::neutral_lines(&files(status))
+            output::sanitize_lines(&files(status))
         };
         self.write(text.trim_end());
     }
@@ -33,10 +32,11 @@ fn files(status: &StatusResponse) -> String {
             text,
             "# STALE (last known state of {}): {}",
             status.answered_by,
-            output::neutral(&stale.reason)
+            output::sanitize(&stale.reason)
         );
     }
-    // With the system's policy added, the output of a one-service fleet would no longer be a policy file.
+    // Print the system's policy only if there are no services. Otherwise the output for a fleet with one service would
+    // have two policies, and would not be a valid policy file.
     for service in status.with_system().filter(|it| !it.is_system() || status.services.is_empty()) {
         let _ = writeln!(text, "# the policy of {}\n{}", service.service, file(&service.effective_policy()));
     }
@@ -48,18 +48,20 @@ pub(crate) fn changes(before: &Policy, after: &Policy) -> Vec<String> {
     // A policy from a status is already sanitized, so sanitize both before comparing.
     let [before, after] = [before, after].map(|policy| {
         let mut policy = policy.clone();
-        policy.neutralize();
+        policy.sanitize();
         policy
     });
     let tables = tables::changes(&before, &after);
-    let (before, after) = (keys(&before), keys(&after));
+    let before = keys(&before);
+    let after = keys(&after);
     let pairs = before.into_iter().zip(after).filter(|(before, after)| before != after);
     pairs.map(|((key, before), (_, after))| format!("{key}: {before} → {after}")).chain(tables).collect()
 }
 
 /// The policy's dotted keys and their TOML values.
 fn keys(policy: &Policy) -> Vec<(String, String)> {
-    let (mut table, mut keys) = (String::new(), Vec::new());
+    let mut table = String::new();
+    let mut keys = Vec::new();
     for line in fixed_keys(policy).lines() {
         if let Some(name) = line.strip_prefix('[') {
             table = name.replace(']', ".");
@@ -81,13 +83,13 @@ fn time(ms: Option<u64>) -> String {
 
 /// The keys that every policy has, one per line.
 fn fixed_keys(policy: &Policy) -> String {
-    // Agents set every count except `wave`.
+    // Agents always send every count except `wave`, so the default of 0 is never used.
     let count = Option::<u32>::unwrap_or_default;
     let hosts = |percent: Option<u32>, number: Option<u32>| {
         percent.map(|percent| format!("\"{percent}%\"")).or(number.map(|number| number.to_string()))
     };
-    let on_failure = word::<OnFailure>(policy.on_failure);
-    let per = word::<MigratePer>(policy.migrate_per);
+    let on_failure = enum_label::<OnFailure>(policy.on_failure);
+    let per = enum_label::<MigratePer>(policy.migrate_per);
     let mut text = String::new();
     let _ = writeln!(
         text,
@@ -142,7 +144,7 @@ fn fixed_keys(policy: &Policy) -> String {
 /// in seconds.
 fn days(ms: Option<u64>) -> Option<String> {
     const DAY_MS: u64 = 24 * 3_600_000;
-    ms.filter(|ms| DAY_MS < *ms && ms.is_multiple_of(DAY_MS)).map(|ms| format!("\"{}days\"", ms / DAY_MS))
+    ms.filter(|ms| *ms > DAY_MS && ms.is_multiple_of(DAY_MS)).map(|ms| format!("\"{}days\"", ms / DAY_MS))
 }
 
 #[cfg(test)]

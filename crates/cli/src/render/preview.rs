@@ -1,13 +1,16 @@
 //! The text output of `push --dry-run`.
+//!
+//! In the API's names, `...Ahead` marks a planned step: `TurnAhead` is a batch of hosts, and `GoingAhead` is one host
+//! in a batch. `there` lists the hosts that already run the release, and a `sick` host is already out of service.
 
 use std::fmt::Write as _;
 
 use api::{
+    enum_label,
     v1::{
         GatePoint, GateState, GoingAhead, Hold, HostBusy, HostReason, MigratePer, MigrationAhead,
         MigrationAheadWord, Outcome, PreviewEnd, PreviewPushResponse, PreviewStart, TurnAhead, WaveAhead,
     },
-    word,
 };
 use model::RolloutId;
 
@@ -15,7 +18,7 @@ use super::{
     gates,
     ids::short,
     paint::{Paint, pad},
-    text::{date, some_of},
+    text::{date, join_truncated},
 };
 
 /// Maximum number of batches to list per wave.
@@ -23,97 +26,97 @@ const BATCHES_SHOWN: usize = 12;
 /// Maximum number of hosts per list.
 const HOSTS_SHOWN: usize = 12;
 
-pub(crate) fn text(ahead: &PreviewPushResponse, paint: Paint) -> String {
-    let all = || [ahead].into_iter().chain(&ahead.also);
+pub(crate) fn text(response: &PreviewPushResponse, paint: Paint) -> String {
+    let all = || [response].into_iter().chain(&response.also);
     let plans: String = all().map(|it| plan(it, paint)).collect();
     // Take the outcome from a service that would change, not from one that already runs the release.
-    let changing = all().find(|it| !it.waves.is_empty()).unwrap_or(ahead);
-    format!("{plans}{}\n{}", end(changing, paint), paint.faint("nothing was changed (dry run)"))
+    let changing = all().find(|it| !it.waves.is_empty()).unwrap_or(response);
+    format!("{plans}{}\n{}", describe_end(changing, paint), paint.faint("nothing was changed (dry run)"))
 }
 
-fn plan(ahead: &PreviewPushResponse, paint: Paint) -> String {
-    let release = ahead.release.as_ref().map(|release| &*release.id).unwrap_or_default();
+fn plan(response: &PreviewPushResponse, paint: Paint) -> String {
+    let release = response.release.as_ref().map(|release| &*release.id).unwrap_or_default();
     let mut text = format!(
         "{} to {}: {}\n",
         paint.strong(&short(release)),
-        paint.strong(&ahead.service),
-        describe_start(ahead)
+        paint.strong(&response.service),
+        describe_start(response)
     );
-    let mut line = |what: &str, how: &str| {
-        if !how.is_empty() {
-            let _ = writeln!(text, "  {} {how}", pad(&paint.faint(what), 15));
+    let mut line = |label: &str, value: &str| {
+        if !value.is_empty() {
+            let _ = writeln!(text, "  {} {value}", pad(&paint.faint(label), 15));
         }
     };
-    ahead.warnings.iter().for_each(|warning| line("warning", &paint.busy(warning)));
-    line("out of service", &reasons(&ahead.out));
-    line("updating", &busy(&ahead.busy));
-    line("up to date", &some_of(&ahead.there, HOSTS_SHOWN));
-    line("will fetch", &some_of(&ahead.fetch, HOSTS_SHOWN));
-    for (position, gate) in ahead.gates.iter().enumerate() {
+    response.warnings.iter().for_each(|warning| line("warning", &paint.busy(warning)));
+    line("out of service", &reasons(&response.out));
+    line("updating", &busy(&response.busy));
+    line("up to date", &join_truncated(&response.there, HOSTS_SHOWN));
+    line("will fetch", &join_truncated(&response.fetch, HOSTS_SHOWN));
+    for (position, gate) in response.gates.iter().enumerate() {
         line(if position == 0 { "gates" } else { "" }, &gates::painted(gate, paint));
     }
-    if ahead.downtime {
+    if response.downtime {
         line("downtime", &paint.busy("all hosts would stop first"));
     }
-    for (position, change) in ahead.definition_changes.iter().enumerate() {
+    for (position, change) in response.definition_changes.iter().enumerate() {
         line(if position == 0 { "definition" } else { "" }, change);
     }
-    for job in &ahead.jobs {
+    for job in &response.jobs {
         line("job", &format!("{}: {} ({})", job.job, job.schedule, job.zone));
         let times: Vec<String> = job.next_ms.iter().map(|at| date(*at)).collect();
         let next = format!("next: {} UTC", times.join(", "));
         line("", if times.is_empty() { "would not run: no host allows jobs" } else { &next });
     }
-    line("schema", &ahead.release.as_ref().and_then(super::schema_line).unwrap_or_default());
-    line("migration", &ahead.migration.as_ref().map(migration).unwrap_or_default());
-    for wave in &ahead.waves {
+    line("schema", &response.release.as_ref().and_then(super::schema_line).unwrap_or_default());
+    line("migration", &response.migration.as_ref().map(migration).unwrap_or_default());
+    for wave in &response.waves {
         let canary = if wave.canary { " (canary)" } else { "" };
         line(
             &format!("wave {}{canary}", wave.number.saturating_add(1)),
-            &first_batch(wave, ahead.max_unavailable),
+            &first_batch(wave, response.max_unavailable),
         );
-        for turn in wave.turns.iter().skip(1).take(BATCHES_SHOWN - 1) {
-            line("", &describe_batch(turn, ahead.max_unavailable));
+        for batch in wave.turns.iter().skip(1).take(BATCHES_SHOWN - 1) {
+            line("", &describe_batch(batch, response.max_unavailable));
         }
         let more = wave.turns.len().saturating_sub(BATCHES_SHOWN);
-        if 0 < more {
+        if more > 0 {
             line("", &paint.faint(&format!("and {more} more batches")));
         }
         if !wave.waiting.is_empty() && !wave.turns.is_empty() {
-            line("", &paint.busy(&format!("{} would wait", some_of(&wave.waiting, HOSTS_SHOWN))));
+            line("", &paint.busy(&format!("{} would wait", join_truncated(&wave.waiting, HOSTS_SHOWN))));
         }
         if wave.soak_ms != 0 {
             line("", &paint.faint(&format!("then soak for {} before the next wave", time(wave.soak_ms))));
         }
     }
-    if !ahead.no_previous_apply.is_empty() {
-        let hosts = some_of(&ahead.no_previous_apply, HOSTS_SHOWN);
+    if !response.no_previous_apply.is_empty() {
+        let hosts = join_truncated(&response.no_previous_apply, HOSTS_SHOWN);
         line(
             "no way back",
             &paint.busy(&format!("no previous bin/apply on {hosts}: a failure there is not undone")),
         );
     }
-    if ahead.service == api::SYSTEM && !ahead.waves.is_empty() {
+    if response.service == api::SYSTEM && !response.waves.is_empty() {
         line("not checked", "whether every host accepts the system, and which hosts would reboot");
     }
-    line("skipped", &reasons(&ahead.left_out));
-    for hold in &ahead.holds {
+    line("skipped", &reasons(&response.left_out));
+    for hold in &response.holds {
         let _ = writeln!(text, "  {}", describe_hold(hold, paint));
     }
-    for HostReason { host, reason } in &ahead.troubles {
+    for HostReason { host, reason } in &response.troubles {
         let _ = writeln!(text, "  {} {host} reports: {reason}", paint.busy("note:"));
     }
     text
 }
 
-fn describe_start(ahead: &PreviewPushResponse) -> String {
-    let rollout = RolloutId(ahead.other.unwrap_or_default());
-    let is_over = ahead.waves.is_empty() && ahead.end() == PreviewEnd::Over;
-    let is_held = ahead.gates.iter().any(|gate| {
+fn describe_start(response: &PreviewPushResponse) -> String {
+    let rollout = RolloutId(response.other.unwrap_or_default());
+    let is_over = response.waves.is_empty() && response.end() == PreviewEnd::Over;
+    let is_gated = response.gates.iter().any(|gate| {
         gate.state() == GateState::Closed && matches!(gate.at(), GatePoint::Start | GatePoint::Unspecified)
     });
-    let mut text = match ahead.start() {
-        PreviewStart::Now if is_held => "would be staged now, and then wait".to_owned(),
+    let mut text = match response.start() {
+        PreviewStart::Now if is_gated => "would be staged now, and then wait".to_owned(),
         PreviewStart::Now => "would start immediately".to_owned(),
         PreviewStart::Joins if is_over => format!("already deployed by {rollout}"),
         PreviewStart::Joins => format!("would join {rollout}, which is already deploying it"),
@@ -121,9 +124,9 @@ fn describe_start(ahead: &PreviewPushResponse) -> String {
             format!("would supersede {rollout} once it is staged on all hosts")
         }
         PreviewStart::Waits => format!("would wait for {rollout} to finish"),
-        PreviewStart::Unspecified => format!("would start: {}", word::<PreviewStart>(ahead.start)),
+        PreviewStart::Unspecified => format!("would start: {}", enum_label::<PreviewStart>(response.start)),
     };
-    if let Some(replaced) = ahead.replaces {
+    if let Some(replaced) = response.replaces {
         let _ = write!(text, "; {}, which is queued, would be superseded", RolloutId(replaced));
     }
     text
@@ -131,17 +134,17 @@ fn describe_start(ahead: &PreviewPushResponse) -> String {
 
 fn reasons(hosts: &[HostReason]) -> String {
     let hosts: Vec<String> = hosts.iter().map(|it| format!("{} ({})", it.host, it.reason)).collect();
-    some_of(&hosts, HOSTS_SHOWN)
+    join_truncated(&hosts, HOSTS_SHOWN)
 }
 
 fn busy(hosts: &[HostBusy]) -> String {
     let busy = |it: &HostBusy| format!("{} ({})", it.host, super::host_phase(it.phase));
-    some_of(&hosts.iter().map(busy).collect::<Vec<_>>(), HOSTS_SHOWN)
+    join_truncated(&hosts.iter().map(busy).collect::<Vec<_>>(), HOSTS_SHOWN)
 }
 
-fn migration(ahead: &MigrationAhead) -> String {
-    let hosts = some_of(&ahead.hosts, HOSTS_SHOWN);
-    match (ahead.word(), ahead.per()) {
+fn migration(planned: &MigrationAhead) -> String {
+    let hosts = join_truncated(&planned.hosts, HOSTS_SHOWN);
+    match (planned.word(), planned.per()) {
         (MigrationAheadWord::NotNeeded, _) => String::new(),
         (MigrationAheadWord::Done, _) => "it has already run".to_owned(),
         (MigrationAheadWord::NotReached, _) => "it would not be reached".to_owned(),
@@ -149,26 +152,26 @@ fn migration(ahead: &MigrationAhead) -> String {
             format!("it would run on each host in turn: {hosts}")
         }
         (MigrationAheadWord::Runs, _) => format!("it would run once, on {hosts}"),
-        (MigrationAheadWord::Unspecified, _) => word::<MigrationAheadWord>(ahead.word),
+        (MigrationAheadWord::Unspecified, _) => enum_label::<MigrationAheadWord>(planned.word),
     }
 }
 
 fn first_batch(wave: &WaveAhead, limit: u32) -> String {
     match wave.turns.first() {
-        Some(turn) => describe_batch(turn, limit),
-        None => format!("{} would wait", some_of(&wave.waiting, HOSTS_SHOWN)),
+        Some(batch) => describe_batch(batch, limit),
+        None => format!("{} would wait", join_truncated(&wave.waiting, HOSTS_SHOWN)),
     }
 }
 
-fn describe_batch(turn: &TurnAhead, limit: u32) -> String {
-    let host = |going: &GoingAhead| match (going.sick, going.beside) {
-        (true, _) => format!("{} (already out)", going.host),
-        (false, true) => format!("{} (blue-green)", going.host),
-        (false, false) => going.host.clone(),
+fn describe_batch(batch: &TurnAhead, limit: u32) -> String {
+    let host = |entry: &GoingAhead| match (entry.sick, entry.beside) {
+        (true, _) => format!("{} (already out)", entry.host),
+        (false, true) => format!("{} (blue-green)", entry.host),
+        (false, false) => entry.host.clone(),
     };
-    let hosts: Vec<String> = turn.hosts.iter().map(host).collect();
-    let out = if turn.hosts.iter().any(|going| going.beside) { "counted as out" } else { "out" };
-    format!("{} {} of {limit} {out}", pad(&some_of(&hosts, HOSTS_SHOWN), 24), turn.out)
+    let hosts: Vec<String> = batch.hosts.iter().map(host).collect();
+    let out = if batch.hosts.iter().any(|entry| entry.beside) { "counted as out" } else { "out" };
+    format!("{} {} of {limit} {out}", pad(&join_truncated(&hosts, HOSTS_SHOWN), 24), batch.out)
 }
 
 fn describe_hold(hold: &Hold, paint: Paint) -> String {
@@ -187,25 +190,27 @@ fn time(ms: u64) -> String {
     }
 }
 
-fn end(ahead: &PreviewPushResponse, paint: Paint) -> String {
-    match ahead.end() {
-        PreviewEnd::Over if ahead.exit_code != 0 => {
-            paint.bad(&format!("would end: {}", word::<Outcome>(ahead.outcome)))
+fn describe_end(response: &PreviewPushResponse, paint: Paint) -> String {
+    match response.end() {
+        PreviewEnd::Over if response.exit_code != 0 => {
+            paint.bad(&format!("would end: {}", enum_label::<Outcome>(response.outcome)))
         }
-        PreviewEnd::Over if ahead.waves.is_empty() => paint.good("nothing to do"),
-        PreviewEnd::Over if ahead.holds.iter().any(|hold| hold.name == "gate_closed") => {
+        PreviewEnd::Over if response.waves.is_empty() => paint.good("nothing to do"),
+        PreviewEnd::Over if response.holds.iter().any(|hold| hold.name == "gate_closed") => {
             paint.busy("would wait for the window, and then continue")
         }
-        PreviewEnd::Over if ahead.service == api::SYSTEM => {
+        PreviewEnd::Over if response.service == api::SYSTEM => {
             paint.good("would complete, if every host accepts the system and passes its trial")
         }
         PreviewEnd::Over => paint.good("would complete, if every host stages it and becomes healthy"),
         PreviewEnd::Cut => paint.busy("too many hosts to preview in full; the rest follows the same pattern"),
-        PreviewEnd::Held if ahead.holds.iter().any(|hold| hold.name == "gate_approval") => {
+        PreviewEnd::Held if response.holds.iter().any(|hold| hold.name == "gate_approval") => {
             paint.busy("would wait there for approval")
         }
         PreviewEnd::Held => paint.bad("would be blocked there until an operator acts"),
-        PreviewEnd::Unspecified => paint.busy(&format!("would end: {}", word::<PreviewEnd>(ahead.end))),
+        PreviewEnd::Unspecified => {
+            paint.busy(&format!("would end: {}", enum_label::<PreviewEnd>(response.end)))
+        }
     }
 }
 
@@ -219,13 +224,13 @@ mod tests {
     fn preview(hosts: usize, end: &End) -> PreviewPushResponse {
         let host = |number: usize| format!("h{number}");
         let reason = |number, reason: &str| HostReason { host: host(number), reason: reason.into() };
-        let turn = |number| {
-            let going = GoingAhead { host: host(number), sick: number == 1, beside: false };
-            TurnAhead { hosts: vec![going], out: 1 }
+        let batch = |number| {
+            let entry = GoingAhead { host: host(number), sick: number == 1, beside: false };
+            TurnAhead { hosts: vec![entry], out: 1 }
         };
         let canary =
-            WaveAhead { canary: true, turns: vec![turn(1)], soak_ms: 90_000, ..WaveAhead::default() };
-        let rest = WaveAhead { number: 1, turns: (2..=hosts).map(turn).collect(), ..WaveAhead::default() };
+            WaveAhead { canary: true, turns: vec![batch(1)], soak_ms: 90_000, ..WaveAhead::default() };
+        let rest = WaveAhead { number: 1, turns: (2..=hosts).map(batch).collect(), ..WaveAhead::default() };
         let mut preview = PreviewPushResponse {
             service: "web".into(),
             release: Some(api::v1::Release { id: "r2".into(), ..Default::default() }),
@@ -249,7 +254,7 @@ mod tests {
             troubles: vec![reason(2, "throttled")],
             ..PreviewPushResponse::default()
         };
-        preview.ends(end);
+        preview.fill_outcome(end);
         preview
     }
 
@@ -258,13 +263,13 @@ mod tests {
         for (at, waits) in
             [(GatePoint::Start, true), (GatePoint::Unspecified, true), (GatePoint::Wave, false)]
         {
-            let mut ahead = preview(3, &End::Held);
-            ahead.gates = vec![api::v1::GateStatus {
+            let mut response = preview(3, &End::Held);
+            response.gates = vec![api::v1::GateStatus {
                 at: at.into(),
                 state: GateState::Closed.into(),
                 ..Default::default()
             }];
-            assert_eq!(describe_start(&ahead).contains("then wait"), waits, "{at:?}");
+            assert_eq!(describe_start(&response).contains("then wait"), waits, "{at:?}");
         }
     }
 
@@ -292,7 +297,7 @@ mod tests {
 
     #[test]
     fn large_preview_is_summarised_only_in_text() {
-        let preview = preview(300, &End::Over(model::fleet::Outcome::Completed));
+        let preview = preview(300, &End::Finished(model::fleet::Outcome::Completed));
         let text = text(&preview, Paint { colored: false });
         assert!(text.contains("and 287 more batches"), "{text}");
         assert!(text.lines().count() < 40, "{text}");

@@ -22,10 +22,10 @@ impl ProgressMeter {
         Self { on_terminal: std::io::stderr().is_terminal(), last_update: Instant::now() }
     }
 
-    /// Shows byte progress. `done` is a verb such as "uploaded".
-    pub(crate) fn show(&mut self, done: &str, so_far: StageProgress) {
-        let bar = if self.on_terminal { bar(so_far) } else { String::new() };
-        self.show_message(&format!("{bar}{}", format_bytes(done, so_far)));
+    /// Shows byte progress after a `verb` such as "uploaded".
+    pub(crate) fn show(&mut self, verb: &str, progress: StageProgress) {
+        let bar = if self.on_terminal { bar(progress) } else { String::new() };
+        self.show_message(&format!("{bar}{}", format_bytes(verb, progress)));
     }
 
     /// Shows a message without a progress bar.
@@ -53,10 +53,10 @@ fn bar(StageProgress { bytes_done, bytes, .. }: StageProgress) -> String {
     filled.map(|filled| format!("[{:WIDTH$}] ", "=".repeat(filled as usize))).unwrap_or_default()
 }
 
-fn format_bytes(done: &str, StageProgress { bytes_done, bytes, .. }: StageProgress) -> String {
+fn format_bytes(verb: &str, StageProgress { bytes_done, bytes, .. }: StageProgress) -> String {
     let megabytes = |bytes: u64| bytes as f64 / 1e6;
-    let of = if bytes == 0 { String::new() } else { format!(" of {:.1}", megabytes(bytes)) };
-    format!("{done} {:.1}{of} MB", megabytes(bytes_done))
+    let total = if bytes == 0 { String::new() } else { format!(" of {:.1}", megabytes(bytes)) };
+    format!("{verb} {:.1}{total} MB", megabytes(bytes_done))
 }
 
 fn write(text: &str) {
@@ -71,9 +71,9 @@ mod tests {
 
     #[test]
     fn unknown_values_are_omitted() {
-        let so_far = |bytes| StageProgress { bytes_done: 1_500_000, bytes, ..StageProgress::default() };
-        assert_eq!(format_bytes("packed", so_far(2_000_000)), "packed 1.5 of 2.0 MB");
-        assert_eq!(format_bytes("fetched", so_far(0)), "fetched 1.5 MB");
-        assert_eq!([3_000_000, 0].map(so_far).map(bar), ["[============            ] ", ""]);
+        let progress = |bytes| StageProgress { bytes_done: 1_500_000, bytes, ..StageProgress::default() };
+        assert_eq!(format_bytes("packed", progress(2_000_000)), "packed 1.5 of 2.0 MB");
+        assert_eq!(format_bytes("fetched", progress(0)), "fetched 1.5 MB");
+        assert_eq!([3_000_000, 0].map(progress).map(bar), ["[============            ] ", ""]);
     }
 }

@@ -9,7 +9,7 @@ use super::{paint::Paint, table::Table, text::date};
 
 /// A backup that was written to a file.
 pub(crate) struct BackupResult {
-    pub(crate) about: Backup,
+    pub(crate) metadata: Backup,
     pub(crate) path: PathBuf,
 }
 
@@ -17,23 +17,23 @@ pub(crate) struct BackupResult {
 pub(crate) struct RecoveryResult {
     pub(crate) recovery: ClusterRecoverResponse,
     /// Whether the new cluster has responded.
-    pub(crate) answers: bool,
+    pub(crate) responding: bool,
 }
 
 /// Describes a backup. A second line warns if it is stale.
-pub(crate) fn describe_backup(about: &Backup) -> String {
-    let voters: Vec<&str> = about.voters.iter().map(|voter| voter.host.as_str()).collect();
+pub(crate) fn describe_backup(metadata: &Backup) -> String {
+    let voters: Vec<&str> = metadata.voters.iter().map(|voter| voter.host.as_str()).collect();
     let mut text = format!(
         "backup of cluster {} at revision {}, made by {} at {} UTC; {} bytes; voters: {}",
-        about.cluster,
-        about.revision,
-        about.taken_by,
-        date(about.taken_at_ms),
-        about.bytes,
+        metadata.cluster,
+        metadata.revision,
+        metadata.taken_by,
+        date(metadata.taken_at_ms),
+        metadata.bytes,
         voters.join(", ")
     );
-    if about.stale {
-        text.push_str(&format!("\nit may lack the latest changes: {}", about.stale_reason));
+    if metadata.stale {
+        text.push_str(&format!("\nit may lack the latest changes: {}", metadata.stale_reason));
     }
     text
 }
@@ -43,8 +43,8 @@ pub(crate) fn describe_data_loss(preview: &ClusterRecoverResponse) -> Vec<String
     let ClusterRecoverResponse { host, revision, acknowledged, .. } = preview;
     let mut lines = Vec::new();
     for voter in &preview.voters {
-        let RecoveredVoter { host, address, answers, revision } = voter;
-        lines.push(match answers {
+        let RecoveredVoter { host, address, answers: reachable, revision } = voter;
+        lines.push(match reachable {
             true => format!("{host} is reachable, and has the log up to revision {revision}"),
             false => format!("{host} ({address}) is unreachable"),
         });
@@ -77,14 +77,15 @@ pub(crate) fn describe_data_loss(preview: &ClusterRecoverResponse) -> Vec<String
         ));
     }
     for paused in preview.paused.iter().chain(&preview.paused_system) {
-        let (rollout, service) = (RolloutId(paused.rollout), &paused.service);
+        let rollout = RolloutId(paused.rollout);
+        let service = &paused.service;
         lines.push(format!("{rollout} of {service} is in progress, and will be paused"));
     }
     lines
 }
 
-pub(super) fn backup_text(BackupResult { about, path }: &BackupResult, paint: Paint) -> String {
-    let mut lines = describe_backup(about).lines().map(str::to_owned).collect::<Vec<_>>();
+pub(super) fn backup_text(BackupResult { metadata, path }: &BackupResult, paint: Paint) -> String {
+    let mut lines = describe_backup(metadata).lines().map(str::to_owned).collect::<Vec<_>>();
     if let Some(stale) = lines.get_mut(1) {
         *stale = format!("  {}", paint.bad(stale));
     }
@@ -98,23 +99,23 @@ pub(super) fn backup_text(BackupResult { about, path }: &BackupResult, paint: Pa
 }
 
 /// The suggested next steps.
-pub(super) fn next(RecoveryResult { recovery, answers }: &RecoveryResult) -> Vec<String> {
+pub(super) fn next_steps(RecoveryResult { recovery, responding }: &RecoveryResult) -> Vec<String> {
     if recovery.cluster.is_empty() {
         return vec!["to rebuild the cluster, run the same command without --dry-run".into()];
     }
-    let mut next = Vec::new();
-    if !answers {
-        next.push(
+    let mut steps = Vec::new();
+    if !responding {
+        steps.push(
             "the new cluster does not answer yet; read its host's log, and check again: \
              `deployinator cluster show`"
                 .into(),
         );
     }
-    next.push("see what each host runs: `deployinator status`".into());
+    steps.push("see what each host runs: `deployinator status`".into());
     if recovery.taken_at_ms.is_none() && recovery.revision > 0 {
         let lost = recovery.voters.iter().find(|voter| !voter.answers);
         if let Some(RecoveredVoter { host, .. }) = lost {
-            next.push(format!(
+            steps.push(format!(
                 "remove each permanently lost host, or it counts as out of service: \
                  `deployinator hosts remove {host} --reason WHY`"
             ));
@@ -126,12 +127,12 @@ pub(super) fn next(RecoveryResult { recovery, answers }: &RecoveryResult) -> Vec
              it is a push, abort it: `deployinator abort --service {service}`"
         )
     };
-    next.extend(recovery.paused.iter().chain(&recovery.paused_system).map(|paused| resume(&paused.service)));
-    next
+    steps.extend(recovery.paused.iter().chain(&recovery.paused_system).map(|paused| resume(&paused.service)));
+    steps
 }
 
-pub(super) fn recovery_text(rebuilt: &RecoveryResult, paint: Paint) -> String {
-    let ClusterRecoverResponse { lost_cluster, cluster, host, revision, voters, .. } = &rebuilt.recovery;
+pub(super) fn recovery_text(result: &RecoveryResult, paint: Paint) -> String {
+    let ClusterRecoverResponse { lost_cluster, cluster, host, revision, voters, .. } = &result.recovery;
     let mut text = match cluster.is_empty() {
         false => format!(
             "cluster {lost_cluster} was rebuilt on {host} as {}, as of revision {revision}; every fence is raised\n",
@@ -141,22 +142,22 @@ pub(super) fn recovery_text(rebuilt: &RecoveryResult, paint: Paint) -> String {
             let mut text = format!("{host} would rebuild cluster {lost_cluster}\n");
             let mut table = Table::new(["voter", "address", "log"]);
             for voter in voters {
-                let holds = match voter.answers {
+                let log_state = match voter.answers {
                     true => format!("up to revision {}", voter.revision),
                     false => paint.bad("unreachable"),
                 };
-                table.row([voter.host.clone(), voter.address.clone(), holds]);
+                table.row([voter.host.clone(), voter.address.clone(), log_state]);
             }
             text.push_str(&table.text(paint));
             text.push('\n');
-            let answers = voters.len();
-            for line in describe_data_loss(&rebuilt.recovery).into_iter().skip(answers) {
+            let voter_lines = voters.len();
+            for line in describe_data_loss(&result.recovery).into_iter().skip(voter_lines) {
                 text.push_str(&format!("  {line}\n"));
             }
             text
         }
     };
-    for line in next(rebuilt) {
+    for line in next_steps(result) {
         text.push_str(&format!("  {} {line}\n", paint.faint("next:")));
     }
     text

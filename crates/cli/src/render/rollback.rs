@@ -55,14 +55,14 @@ fn warnings(plan: &RevertPlan) -> impl Iterator<Item = String> {
 }
 
 fn migration(crossed: &CrossedMigration) -> String {
-    let how = match crossed.state() {
+    let outcome = match crossed.state() {
         MigrationWord::Failed => "ran and failed",
         MigrationWord::Unknown => "ran with an unknown result",
         MigrationWord::Running => "is running",
         _ => "ran",
     };
     format!(
-        "bin/migrate of {} {how}, after the release you are rolling back to ({}, {} UTC). It is not undone.",
+        "bin/migrate of {} {outcome}, after the release you are rolling back to ({}, {} UTC). It is not undone.",
         short(&crossed.release),
         RolloutId(crossed.rollout),
         date(crossed.began_ms)

@@ -3,11 +3,11 @@
 use std::fmt::Write as _;
 
 use api::{
+    enum_label,
     v1::{
         Availability, Channel, Downtime, HostStatus, JobStatus, MigrationWord, PartState, Rollout,
         RolloutKind, ServiceStatus, StatusResponse,
     },
-    word,
 };
 use model::{RolloutId, fleet::UNPROVEN_MIGRATION};
 
@@ -17,7 +17,7 @@ use super::{
     migrations,
     paint::{Paint, wrap},
     stale, system,
-    text::{self, date, some_of},
+    text::{self, date, join_truncated},
 };
 
 /// Maximum number of quarantined releases to list, newest first. Quarantines never expire, so they accumulate.
@@ -69,21 +69,22 @@ pub(super) fn header(status: &StatusResponse, options: RenderOptions) -> String 
 }
 
 pub(super) fn notices(status: &StatusResponse, options: RenderOptions) -> String {
-    let (paint, mut text) = (options.paint, String::new());
-    for (hosts, what) in [
+    let paint = options.paint;
+    let mut text = String::new();
+    for (hosts, description) in [
         (&status.plaintext, "still using plaintext"),
         (&status.other_roles, "with roles that differ from the leader's"),
         (&status.wrong_clocks, "with a wrong clock"),
     ] {
         if !hosts.is_empty() {
-            let _ = writeln!(text, "{} {what}: {}", hosts.len(), hosts.join(", "));
+            let _ = writeln!(text, "{} {description}: {}", hosts.len(), hosts.join(", "));
         }
     }
     for notice in &status.notices {
         let line = format!(
             "{} {}: {}",
             paint.busy("notice:"),
-            some_of(&notice.hosts, MAX_LISTED_HOSTS),
+            join_truncated(&notice.hosts, MAX_LISTED_HOSTS),
             shortened(&notice.text)
         );
         let _ = writeln!(text, "{}", wrap(&line, options.width, 4));
@@ -151,9 +152,9 @@ fn next_steps(service: &ServiceStatus) -> Vec<String> {
             && (host.availability() != Availability::In || is_looping)
     };
     let name = &service.service;
-    let (unused, failing): (Vec<_>, Vec<_>) =
+    let (awaiting_balancer, failing): (Vec<_>, Vec<_>) =
         reachable.into_iter().filter(is_failing).partition(|host| host.awaits_balancer());
-    if let Some(HostStatus { host, .. }) = unused.first() {
+    if let Some(HostStatus { host, .. }) = awaiting_balancer.first() {
         steps.push(format!(
             "{name} is running on {host}, but its balancer sends it no requests; see the cause above"
         ));
@@ -168,38 +169,43 @@ fn next_steps(service: &ServiceStatus) -> Vec<String> {
 
 pub(super) fn headline(service: &ServiceStatus, paint: Paint) -> String {
     let name = paint.strong(&service.service);
-    let (none, unused) = if service.is_system() {
+    let (no_release, not_deployed) = if service.is_system() {
         (system::ORIGINAL, "no system release yet")
     } else {
         ("no release", "not deployed yet")
     };
-    let completed = service.completed.as_ref().map_or_else(|| none.to_owned(), |release| short(&release.id));
-    let alarm = system::alarm(service).map(|alarm| paint.bad(&alarm));
+    let completed =
+        service.completed.as_ref().map_or_else(|| no_release.to_owned(), |release| short(&release.id));
+    let alarm = system::capacity_warning(service).map(|alarm| paint.bad(&alarm));
     let Some(active) = &service.active else {
         return match (alarm, &service.completed) {
             (Some(alarm), Some(_)) => format!("{name}  {alarm}, on {completed}\n"),
-            (Some(alarm), None) => format!("{name}  {alarm}, {unused}\n"),
+            (Some(alarm), None) => format!("{name}  {alarm}, {not_deployed}\n"),
             (None, Some(_)) => format!("{name}  running {completed}\n"),
-            (None, None) => format!("{name}  {unused}\n"),
+            (None, None) => format!("{name}  {not_deployed}\n"),
         };
     };
     let name = alarm.map_or(name.clone(), |alarm| format!("{name}  {alarm}"));
-    let (done, all) = progress(active);
+    let (done, total) = progress(active);
     let phase = paint.busy(&active.state());
     let paused = if active.paused.is_some() { paint.bad(" paused") } else { String::new() };
     let next = service.next.as_ref().map(|next| format!("  next {} {}", RolloutId(next.id), next.state()));
-    let (what, next) = (describe_rollout(active, &completed, none), next.unwrap_or_default());
-    format!("{name}  {} {what}  {phase}{paused}  {done} of {all} hosts{next}\n", RolloutId(active.id))
+    let description = describe_rollout(active, &completed, no_release);
+    let next = next.unwrap_or_default();
+    format!(
+        "{name}  {} {description}  {phase}{paused}  {done} of {total} hosts{next}\n",
+        RolloutId(active.id)
+    )
 }
 
 /// Describes a rollout's kind, and its source and target releases.
-fn describe_rollout(rollout: &Rollout, completed: &str, none: &str) -> String {
-    let target = rollout.target.as_ref().map_or_else(|| none.to_owned(), |release| short(&release.id));
+fn describe_rollout(rollout: &Rollout, completed: &str, no_release: &str) -> String {
+    let target = rollout.target.as_ref().map_or_else(|| no_release.to_owned(), |release| short(&release.id));
     match rollout.kind() {
         RolloutKind::Rollback => format!("{completed} → {target} (rollback)"),
         RolloutKind::RollbackOf => {
             let aborted = if rollout.aborted { " (aborted)" } else { "" };
-            format!("rollback of {}{aborted} to {target}", rollout.followed())
+            format!("rollback of {}{aborted} to {target}", rollout.watched_id())
         }
         RolloutKind::Restart => match rollout.reboot {
             Some(reboot) if reboot.if_needed => "reboot where needed".to_owned(),
@@ -208,7 +214,7 @@ fn describe_rollout(rollout: &Rollout, completed: &str, none: &str) -> String {
             None => format!("restart of {target}"),
         },
         RolloutKind::Unspecified if rollout.kind != 0 => {
-            format!("{completed} → {target} ({})", word::<RolloutKind>(rollout.kind))
+            format!("{completed} → {target} ({})", enum_label::<RolloutKind>(rollout.kind))
         }
         RolloutKind::Push | RolloutKind::Unspecified => format!("{completed} → {target}"),
     }
@@ -269,8 +275,8 @@ pub(super) fn details(service: &ServiceStatus, options: RenderOptions, text: &mu
         let by = active.by.as_ref().map(text::by).unwrap_or_default();
         let by = if by.is_empty() { by } else { format!(", by {by}") };
         line(&paint.faint(&format!("since {} UTC{by}", date(active.began_ms))));
-        if let Some(from) = &active.provenance {
-            line(&paint.faint(&format!("from {from}")));
+        if let Some(provenance) = &active.provenance {
+            line(&paint.faint(&format!("from {provenance}")));
         }
         if !active.joint.is_empty() {
             line(&format!("joint push, in this order: {}", active.joint.join(", ")));
@@ -278,7 +284,7 @@ pub(super) fn details(service: &ServiceStatus, options: RenderOptions, text: &mu
         active.downtime.iter().for_each(|downtime| line(&paint.busy(downtime_line(*downtime))));
     }
     if let (Some(release), Some(commit)) = (&service.completed, service.commit()) {
-        // While hosts may run another release, say which one is meant.
+        // While hosts may run different releases, name the release that the commit belongs to.
         if service.active.is_some() || service.mixed {
             line(&format!("commit of {}: {commit}", release.id));
         } else {
@@ -294,11 +300,11 @@ pub(super) fn details(service: &ServiceStatus, options: RenderOptions, text: &mu
         line(&stopped_line(service, by));
     }
     let slots = service.slots.clone().unwrap_or_default();
-    let held = match slots.holders.is_empty() {
+    let holders = match slots.holders.is_empty() {
         true => "free".to_owned(),
         false => format!("held by {}", slots.holders.join(", ")),
     };
-    line(&format!("rollout slots: {} ({held})", slots.limit));
+    line(&format!("rollout slots: {} ({holders})", slots.limit));
     gates::lines(service, paint).iter().for_each(|gate| line(gate));
     service.database.iter().flat_map(super::database_lines).for_each(|fact| line(&fact));
     service.jobs.iter().flat_map(|job| job_lines(service, job, paint)).for_each(|fact| line(&fact));
@@ -307,18 +313,19 @@ pub(super) fn details(service: &ServiceStatus, options: RenderOptions, text: &mu
         .quarantine
         .iter()
         .partition(|entry| entry.rollout.is_none_or(|rollout| service.last_good_push <= rollout));
-    for known in &service.migrations {
-        match known.word() {
-            MigrationWord::Failed if old.iter().any(|entry| entry.release == known.release) => (),
-            // There can be dozens, and a hold names the one that blocks a rollout.
+    for migration in &service.migrations {
+        match migration.state_kind() {
+            MigrationWord::Failed if old.iter().any(|entry| entry.release == migration.release) => (),
+            // Omit migrations whose result was lost with the Raft log. There can be dozens, and a hold names any
+            // that blocks a rollout.
             MigrationWord::Unknown
-                if known.state.as_ref().is_some_and(|it| it.reason == UNPROVEN_MIGRATION) => {}
+                if migration.state.as_ref().is_some_and(|it| it.reason == UNPROVEN_MIGRATION) => {}
             MigrationWord::Succeeded | MigrationWord::NotNeeded | MigrationWord::Never => (),
             MigrationWord::Failed | MigrationWord::Unknown => {
-                line(&paint.bad(&migrations::migration_line(known)));
+                line(&paint.bad(&migrations::migration_line(migration)));
             }
             MigrationWord::Running | MigrationWord::Unspecified => {
-                line(&paint.busy(&migrations::migration_line(known)));
+                line(&paint.busy(&migrations::migration_line(migration)));
             }
         }
     }
@@ -327,7 +334,7 @@ pub(super) fn details(service: &ServiceStatus, options: RenderOptions, text: &mu
         line(&format!("{} {}: {}", paint.bad("quarantined"), entry.release, entry.reason));
     }
     let more = service.quarantine.len().saturating_sub(quarantine.len().min(MAX_LISTED_QUARANTINES));
-    if 0 < more && !quarantine.is_empty() {
+    if more > 0 && !quarantine.is_empty() {
         line(&format!("and {more} more: `deployinator quarantine list --service {}`", service.service));
     }
     if let Some(channel) = &service.channel {

@@ -27,8 +27,9 @@ impl Printer {
 
 /// The display name of a phase. System changes have their own names.
 pub(super) fn phase(phase: i32, is_system: bool) -> String {
-    let own = HostPhase::try_from(phase).ok().and_then(HostPhase::system_label).filter(|_| is_system);
-    own.map_or_else(|| super::host_phase(phase), str::to_owned)
+    let system_label =
+        HostPhase::try_from(phase).ok().and_then(HostPhase::system_label).filter(|_| is_system);
+    system_label.map_or_else(|| super::host_phase(phase), str::to_owned)
 }
 
 /// The phase of a host's change, with a prefix if a system change holds the service's slot.
@@ -54,7 +55,7 @@ pub(super) fn state(host: &HostStatus, paint: Paint) -> Option<String> {
 }
 
 /// The headline's warning, for a service or the system.
-pub(super) fn alarm(service: &ServiceStatus) -> Option<String> {
+pub(super) fn capacity_warning(service: &ServiceStatus) -> Option<String> {
     let capacity = Some(service.capacity()).filter(|it| it.condition != Condition::Ok)?;
     Some(match service.is_system() {
         true => format!("DEGRADED, {} of {} hosts ok", capacity.serving, capacity.expected),

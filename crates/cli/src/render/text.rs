@@ -3,8 +3,8 @@
 use std::fmt::Write as _;
 
 use api::{
+    enum_label,
     v1::{Ended, Event, HostFailure, HostPhase, Operator, Outcome, PushResponse},
-    word,
 };
 use model::{RolloutId, ServiceName, fleet::PhaseKind};
 
@@ -12,7 +12,7 @@ use super::{
     failure_output,
     paint::{Paint, pad},
 };
-pub(crate) use api::format::{date, seconds, some_of};
+pub(crate) use api::format::{date, join_truncated, seconds};
 
 /// The column at which an event's message starts.
 pub(crate) const EVENT_INDENT: usize = 29;
@@ -37,7 +37,7 @@ pub(crate) fn host_phase(phase: i32) -> String {
     match HostPhase::try_from(phase) {
         Ok(HostPhase::Steady) => PhaseKind::Steady.label().to_owned(),
         Ok(HostPhase::Parked) => PhaseKind::Parked.label().to_owned(),
-        _ => word::<HostPhase>(phase),
+        _ => enum_label::<HostPhase>(phase),
     }
 }
 
@@ -69,18 +69,18 @@ pub(super) fn tail(text: &str, paint: Paint) -> String {
     })
 }
 
-pub(crate) fn begun(services: &[ServiceName], pushed: &PushResponse, waits: bool) -> String {
-    let (service, all) =
-        (&services[0], services.iter().map(ServiceName::as_str).collect::<Vec<_>>().join(", "));
+pub(crate) fn rollout_started(services: &[ServiceName], pushed: &PushResponse, waits: bool) -> String {
+    let service = &services[0];
+    let all = services.iter().map(ServiceName::as_str).collect::<Vec<_>>().join(", ");
     let release = pushed.release.as_ref().map(|release| format!(": {}", release.id)).unwrap_or_default();
-    let word = if pushed.joined { "joined" } else { "accepted as" };
+    let verb = if pushed.joined { "joined" } else { "accepted as" };
     let rollout = RolloutId(pushed.rollout);
     let hint = if waits {
         String::new()
     } else {
         format!("\nfollow it: `deployinator watch {rollout} --service {service}`")
     };
-    format!("{word} rollout {rollout} of {all}{release}{hint}")
+    format!("{verb} rollout {rollout} of {all}{release}{hint}")
 }
 
 pub(crate) fn ended(
@@ -90,9 +90,9 @@ pub(crate) fn ended(
     log_commands: &[&str],
     paint: Paint,
 ) -> String {
-    let how = word::<Outcome>(ended.outcome);
-    let how = if ended.exit() == 0 { paint.good(&how) } else { paint.bad(&how) };
-    let mut text = format!("\n{} {how}", paint.strong(&format!("rollout {}", RolloutId(ended.rollout))));
+    let outcome = enum_label::<Outcome>(ended.outcome);
+    let outcome = if ended.exit() == 0 { paint.good(&outcome) } else { paint.bad(&outcome) };
+    let mut text = format!("\n{} {outcome}", paint.strong(&format!("rollout {}", RolloutId(ended.rollout))));
     if let Some(by) = ended.superseded_by {
         let _ = write!(text, " by {}", RolloutId(by));
     }
@@ -100,13 +100,13 @@ pub(crate) fn ended(
         let _ = write!(text, ": {}", ended.reason);
     }
     text.push_str(&tail(&ended.tail, paint));
-    for each in &ended.services {
-        let how = each.outcome.map_or_else(|| "not finished".to_owned(), word::<Outcome>);
-        let _ = write!(text, "\n  {}: {how}", each.service);
+    for service in &ended.services {
+        let outcome = service.outcome.map_or_else(|| "not finished".to_owned(), enum_label::<Outcome>);
+        let _ = write!(text, "\n  {}: {outcome}", service.service);
     }
     if let Some(rollback) = ended.rollback {
-        let how = ended.rollback_outcome.map_or_else(|| "in progress".to_owned(), word::<Outcome>);
-        let _ = write!(text, "\n  rollback {}: {how}", RolloutId(rollback));
+        let outcome = ended.rollback_outcome.map_or_else(|| "in progress".to_owned(), enum_label::<Outcome>);
+        let _ = write!(text, "\n  rollback {}: {outcome}", RolloutId(rollback));
     }
     for failure in &ended.failures {
         let _ = write!(text, "\n{}", failed(failure, is_system, paint));

@@ -28,21 +28,22 @@ impl Printer {
     }
 
     pub(crate) fn live_status(&mut self, status: &StatusResponse) {
-        self.names_services = 1 < status.services.len();
+        self.names_services = status.services.len() > 1;
         if let Some(live) = &mut self.live {
             let mut status = status.clone();
-            let shown: Vec<String> = status.services.iter().map(|it| it.service.clone()).collect();
+            let shown_services: Vec<String> = status.services.iter().map(|it| it.service.clone()).collect();
             for service in &mut status.services {
-                // The leader's holds can outlast their rollout for a moment. The services of a joint push show their own order.
-                let is_open = service.active.is_some();
+                // Hide the holds of an ended rollout, which the leader may report for another moment. Also hide holds
+                // that wait for another service of this joint push, because the view already shows that service.
+                let has_rollout = service.active.is_some();
                 service.holds.retain(|hold| {
-                    let is_in_turn = hold.name == "other_service"
-                        && hold.behind.as_ref().is_none_or(|it| shown.contains(it));
-                    (is_open || hold.rollout.is_none()) && !is_in_turn
+                    let awaits_shown_service = hold.name == "other_service"
+                        && hold.behind.as_ref().is_none_or(|it| shown_services.contains(it));
+                    (has_rollout || hold.rollout.is_none()) && !awaits_shown_service
                 });
             }
-            let picture = status::live_view(&status, self.paint, live::width());
-            live.draw(&paint::copyable(&with_fleet_options(&picture), live::width()));
+            let frame = status::live_view(&status, self.paint, live::width());
+            live.draw(&paint::copyable(&with_fleet_options(&frame), live::width()));
         }
     }
 
@@ -56,8 +57,8 @@ impl Printer {
     }
 
     /// Reports that the status is temporarily unavailable.
-    pub(crate) fn status_unavailable(&mut self, waits: &api::WaitNotice) {
-        let api::WaitNotice { reason, lasted, left } = waits;
+    pub(crate) fn status_unavailable(&mut self, notice: &api::WaitNotice) {
+        let api::WaitNotice { reason, lasted, left } = notice;
         if self.json {
             let left = left.map(|left| left.as_millis());
             let line =
@@ -65,11 +66,11 @@ impl Printer {
             self.write(&line.to_string());
             return;
         }
-        let trying = match left {
+        let retry_note = match left {
             Some(left) => format!("retrying for another {}", text::seconds(api::millis(*left))),
             None => "retrying until the timeout".to_owned(),
         };
-        let line = self.paint.bad(&format!("({reason}; {trying})"));
+        let line = self.paint.bad(&format!("({reason}; {retry_note})"));
         self.wrapped_line(&line, 4);
     }
 
@@ -99,9 +100,9 @@ impl Printer {
             json!({ "item": "canary_soaked", "service": service, "rollout": rollout, "exit_code": 0 })
         };
         self.print(json, |paint| {
-            let named = rollout.map_or_else(|| "the rollout".to_owned(), |rollout| rollout.to_string());
+            let subject = rollout.map_or_else(|| "the rollout".to_owned(), |rollout| rollout.to_string());
             format!(
-                "\n{}; {named} continues; follow it: `{watch_command}`",
+                "\n{}; {subject} continues; follow it: `{watch_command}`",
                 paint.good("the canary wave has soaked")
             )
         });

@@ -1,7 +1,7 @@
 //! Fixtures: API responses for a fleet in the middle of a rollout.
 
 use api::{
-    Stale, failed as failed_on,
+    Stale, failure_to_wire,
     v1::{
         self, Availability, Backup, Change, Channel, ClusterRecoverResponse, ClusterShowResponse, Fence,
         FleetHost, GoingAhead, HistoryResponse, Hold, HostPhase, HostReason, HostStatus, LogHost, LogLine,
@@ -50,11 +50,11 @@ pub(crate) fn failure() -> Failure {
 
 pub(crate) fn failure_on_h1(release: Option<&str>) -> v1::HostFailure {
     let h1: HostId = "h1".parse().unwrap();
-    failed_on(&h1, release.map(|release| release.parse().unwrap()).as_ref(), &failure())
+    failure_to_wire(&h1, release.map(|release| release.parse().unwrap()).as_ref(), &failure())
 }
 
-pub(crate) fn in_phase(word: RolloutWord) -> Option<RolloutPhase> {
-    Some(RolloutPhase { word: word.into(), ..RolloutPhase::default() })
+pub(crate) fn in_phase(kind: RolloutWord) -> Option<RolloutPhase> {
+    Some(RolloutPhase { word: kind.into(), ..RolloutPhase::default() })
 }
 
 pub(crate) fn ended_phase(outcome: Outcome, exit_code: u32) -> Option<RolloutPhase> {
@@ -122,12 +122,12 @@ fn change(revision: u64, phase: HostPhase) -> Change {
     }
 }
 
-fn host(name: &str, on: &str) -> HostStatus {
+fn host(name: &str, current: &str) -> HostStatus {
     HostStatus {
         host: name.into(),
         address: format!("10.0.0.{}:7100", &name[1..]),
         zone: Some("eu-1a".into()),
-        current: Some(release(on)),
+        current: Some(release(current)),
         availability: Availability::In.into(),
         counted: true,
         pid: Some(4711),
@@ -173,10 +173,10 @@ fn hosts() -> Vec<HostStatus> {
 }
 
 pub(crate) fn service() -> ServiceStatus {
-    let migration = |release: &str, word: MigrationWord, state| Migration {
+    let migration = |release: &str, kind: MigrationWord, state| Migration {
         release: release.into(),
         host: None,
-        state: Some(MigrationState { word: word.into(), ..state }),
+        state: Some(MigrationState { word: kind.into(), ..state }),
     };
     let unknown = MigrationState {
         host: Some("h2".into()),
@@ -329,7 +329,7 @@ pub(crate) fn preview() -> PreviewPushResponse {
         troubles: vec![reason("h2", "the probe does not pass")],
         ..PreviewPushResponse::default()
     };
-    preview.ends(&End::Over(model::fleet::Outcome::Completed));
+    preview.fill_outcome(&End::Finished(model::fleet::Outcome::Completed));
     preview
 }
 
@@ -352,13 +352,13 @@ pub(crate) fn lines() -> Item {
 }
 
 /// The log stream's notice that h1 is reachable, with its log position.
-pub(crate) fn reached() -> Item {
+pub(crate) fn host_reached() -> Item {
     let stream = LogStream::Serve.into();
-    let place = LogPlace { host: "h1".into(), stream, attempt: 3, ..LogPlace::default() };
+    let position = LogPlace { host: "h1".into(), stream, attempt: 3, ..LogPlace::default() };
     Item::Host(LogHost {
         host: "h1".into(),
         reached: true,
-        places: vec![place],
+        places: vec![position],
         current: true,
         ..LogHost::default()
     })
@@ -369,7 +369,7 @@ pub(crate) const NEW_CLUSTER: &str = "r2-35292c5d7a394283b99b53ef01438008";
 
 /// A backup's metadata and content.
 pub(crate) fn backup() -> (Backup, Vec<u8>) {
-    let about = Backup {
+    let metadata = Backup {
         cluster: "c1".into(),
         revision: 45,
         taken_at_ms: AT_MS,
@@ -378,16 +378,16 @@ pub(crate) fn backup() -> (Backup, Vec<u8>) {
         bytes: 4,
         ..Backup::default()
     };
-    (about, b"file".to_vec())
+    (metadata, b"file".to_vec())
 }
 
 /// The recovery of a cluster that lost two of its three voters.
 pub(crate) fn recovery() -> ClusterRecoverResponse {
-    let voter = |name: &str, holds: Option<u64>| RecoveredVoter {
+    let voter = |name: &str, revision: Option<u64>| RecoveredVoter {
         host: name.into(),
         address: format!("10.0.0.{}:7100", &name[1..]),
-        answers: holds.is_some(),
-        revision: holds.unwrap_or_default(),
+        answers: revision.is_some(),
+        revision: revision.unwrap_or_default(),
     };
     ClusterRecoverResponse {
         lost_cluster: "c1".into(),

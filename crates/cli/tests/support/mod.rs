@@ -39,7 +39,7 @@ pub(crate) fn start(agents: &[&FakeAgent], arguments: &[&str]) -> Child {
     command(&agents, arguments).spawn().expect("failed to start the CLI")
 }
 
-pub(crate) async fn ended(child: Child) -> Output {
+pub(crate) async fn wait_for_exit(child: Child) -> Output {
     let output = tokio::time::timeout(EXIT_TIMEOUT, child.wait_with_output()).await;
     let output = output.expect("the CLI should exit").expect("failed to read the output");
     let text = |bytes| String::from_utf8(bytes).expect("the output should be UTF-8");
@@ -47,7 +47,7 @@ pub(crate) async fn ended(child: Child) -> Output {
 }
 
 pub(crate) async fn run(agents: &[&FakeAgent], arguments: &[&str]) -> Output {
-    ended(start(agents, arguments)).await
+    wait_for_exit(start(agents, arguments)).await
 }
 
 pub(crate) fn event(revision: u64, kind: EventKind) -> StreamStep<Item> {
@@ -63,7 +63,7 @@ pub(crate) fn event(revision: u64, kind: EventKind) -> StreamStep<Item> {
     })))
 }
 
-/// An event that is easy to find in the output.
+/// An event that prints as "wave N has soaked", where N is `revision`. [`waves`] finds these lines in the output.
 pub(crate) fn wave(revision: u64) -> StreamStep<Item> {
     event(revision, EventKind::WaveSoaked { wave: u32::try_from(revision).unwrap() - 1 })
 }
@@ -84,7 +84,7 @@ pub(crate) fn failure() -> Failure {
     }
 }
 
-/// The end of r7, with the exit code for `outcome`.
+/// The message that ends the watch of rollout r7, with the exit code for `outcome`.
 pub(crate) fn end(outcome: Outcome) -> Ended {
     let exit_code = match outcome {
         Outcome::Completed => 0,
@@ -94,7 +94,7 @@ pub(crate) fn end(outcome: Outcome) -> Ended {
         _ => 1,
     };
     let h1: HostId = "h1".parse().unwrap();
-    let failures = (exit_code != 0).then(|| api::failed(&h1, None, &failure()));
+    let failures = (exit_code != 0).then(|| api::failure_to_wire(&h1, None, &failure()));
     Ended {
         rollout: 7,
         outcome: outcome.into(),

@@ -28,10 +28,10 @@ pub(crate) async fn agent_with_statuses(statuses: Vec<StatusResponse>) -> FakeAg
 
 /// The `Operation`s that the agent received. Excludes calls that have their own response type.
 pub(crate) fn operations(agent: &FakeAgent) -> Vec<Operation> {
-    let plain = |received: &OperatorRequest| {
+    let as_operation = |received: &OperatorRequest| {
         if let OperatorRequest::Operation(it) = received { Some(it.clone()) } else { None }
     };
-    agent.script().operated.iter().filter_map(plain).collect()
+    agent.script().operator_requests.iter().filter_map(as_operation).collect()
 }
 
 pub(crate) fn assert_contains(output: &Output, expected: &[&str]) {

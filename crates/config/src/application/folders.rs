@@ -10,12 +10,15 @@ use crate::{section::Section, values::texts};
 pub(super) fn read(section: &mut Section<'_>) -> Option<(Vec<PathBuf>, Vec<PathBuf>)> {
     let writable = section.read("writable", writable_folders).or(Vec::new());
     let persistent = section.read("persistent", folders).or(Vec::new());
-    let (writable, persistent) = (writable?, persistent?);
-    // Hosts create folders as root, and must not do so inside one that the service has had access to.
+    let writable = writable?;
+    let persistent = persistent?;
+    // Refuse folders inside a persistent folder. Hosts create folders as root, which is unsafe inside a folder that the
+    // service has been able to modify.
     for outer in &persistent {
         let others = persistent.iter().filter(|other| *other != outer);
         if let Some(inner) = writable.iter().chain(others).find(|inner| inner.starts_with(outer)) {
-            let (inner, outer) = (inner.display(), outer.display());
+            let inner = inner.display();
+            let outer = outer.display();
             section
                 .report_key("persistent", format!("{outer} already covers {inner}; list only one of them"));
             return None;

@@ -65,8 +65,8 @@ fn problems_include_line_and_fix() {
         ("container.unused_ports = 80", "service.web.container.unused_ports: must be a list of ports"),
         ("persistent = ['a', 'a/b']", "service.web.persistent: a already covers a/b"),
     ] {
-        let found = read(&format!("[service.web]\n{line}")).unwrap_err();
-        assert!(found.starts_with(&format!("deployinator.toml:3: {expected}")), "{found}");
+        let error = read(&format!("[service.web]\n{line}")).unwrap_err();
+        assert!(error.starts_with(&format!("deployinator.toml:3: {expected}")), "{error}");
     }
     assert!(read("contract = ['a']\n[service.web]").unwrap_err().contains(":2: contract: needs a [schema]"));
 }
@@ -87,23 +87,23 @@ fn name_is_checked_and_recorded() {
 fn host_keys_override_release_keys() {
     let text = "[service.api]\nport = 9000\ninstances = 2\nready = 'notify'\nlimits = { open_files = 999, processes = 9 }";
     let keys = read(text).unwrap().record.services.remove(0).keys;
-    let own = host("instances = 1\nready = 'notify'\nlimits.processes = 5");
-    let definition = Definition::from_keys(&keys, &own.host_keys).unwrap();
-    let placed = own.placed(&definition);
-    let limits = definition.programs(&own.programs).limits;
-    assert_eq!((placed.port(), placed.instances), (Some(9000), 1));
+    let host_config = host("instances = 1\nready = 'notify'\nlimits.processes = 5");
+    let definition = Definition::from_keys(&keys, &host_config.host_keys).unwrap();
+    let effective = host_config.with_placement(&definition);
+    let limits = definition.programs(&host_config.programs).limits;
+    assert_eq!((effective.port(), effective.instances), (Some(9000), 1));
     assert_eq!((limits.open_files, limits.processes), (Some(999), Some(5)));
     assert_eq!(
-        own.overrides(&Definition::from_keys(&keys, &BTreeSet::new()).unwrap()),
+        host_config.overrides(&Definition::from_keys(&keys, &BTreeSet::new()).unwrap()),
         ["instances", "limits.processes"]
     );
 }
 
 #[test]
 fn a_balancer_needs_a_port_from_the_host_or_the_release() {
-    let own = host("balancer = { kind = 'program', command = ['/bin/true'] }");
-    assert!(own.conflict(&Definition::default()).unwrap().starts_with("its balancer needs a port"));
-    assert_eq!(own.conflict(&Definition { port: Some(9000), ..Definition::default() }), None);
+    let host_config = host("balancer = { kind = 'program', command = ['/bin/true'] }");
+    assert!(host_config.conflict(&Definition::default()).unwrap().starts_with("its balancer needs a port"));
+    assert_eq!(host_config.conflict(&Definition { port: Some(9000), ..Definition::default() }), None);
 }
 
 #[test]
@@ -175,8 +175,8 @@ fn bad_jobs_are_refused_with_their_line() {
         (many, "99: job.j32: a file can have at most 32 jobs"),
         ("jobs = false".into(), "3: service.web.jobs: only the hosts can set it"),
     ] {
-        let found = read(&format!("[service.web]\n{text}")).unwrap_err();
-        assert!(found.starts_with(&format!("deployinator.toml:{expected}")), "{found}");
+        let error = read(&format!("[service.web]\n{text}")).unwrap_err();
+        assert!(error.starts_with(&format!("deployinator.toml:{expected}")), "{error}");
     }
 }
 

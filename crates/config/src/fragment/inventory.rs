@@ -47,7 +47,7 @@ pub(super) fn read(mut section: Section<'_>) -> InventoryFragment {
         [("static", InventoryKind::Static), ("ec2", InventoryKind::Ec2), ("program", InventoryKind::Program)];
     let fragment = InventoryFragment {
         kind: section.read("kind", one_of(kinds)),
-        hosts: section.list("hosts").map(|sections| sections.into_iter().map(listed).collect::<Vec<_>>()),
+        hosts: section.list("hosts").map(|sections| sections.into_iter().map(host_entry).collect::<Vec<_>>()),
         tags: tags(&mut section),
         address: section.read(
             "address",
@@ -71,7 +71,7 @@ pub(super) fn read(mut section: Section<'_>) -> InventoryFragment {
 /// Reports the keys that do not apply to this kind of inventory.
 fn reject_other_kinds_keys(fragment: &InventoryFragment, section: &Section<'_>) {
     let Some((kind, _)) = fragment.kind.present() else { return };
-    let of: [(&[InventoryKind], _, &[_]); 4] = [
+    let keys_by_kind: [(&[InventoryKind], _, &[_]); 4] = [
         (&[InventoryKind::Static], "\"static\"", &[fragment.hosts.location()]),
         (
             &[InventoryKind::Ec2],
@@ -89,14 +89,14 @@ fn reject_other_kinds_keys(fragment: &InventoryFragment, section: &Section<'_>) 
             &[fragment.command.location(), fragment.timeout.location()],
         ),
     ];
-    for (_, words, locations) in of.into_iter().filter(|(kinds, ..)| !kinds.contains(kind)) {
+    for (_, kind_names, locations) in keys_by_kind.into_iter().filter(|(kinds, ..)| !kinds.contains(kind)) {
         for location in locations.iter().flatten() {
-            section.sink().at(location, format!("applies only to kind = {words}"));
+            section.sink().at(location, format!("applies only to kind = {kind_names}"));
         }
     }
 }
 
-fn listed(mut section: Section<'_>) -> HostFragment {
+fn host_entry(mut section: Section<'_>) -> HostFragment {
     let fragment = HostFragment {
         host: section.read("host", name),
         address: section.read("address", address),
@@ -132,7 +132,7 @@ fn tag(name: &str, value: &Value) -> Result<Vec<String>, String> {
         value => text(value).map(|value| vec![value]),
     };
     let values = values.map_err(|problem| format!("{problem}; use a list for several values"))?;
-    if values.is_empty() || VALUES_LIMIT < values.len() {
+    if values.is_empty() || values.len() > VALUES_LIMIT {
         return Err(format!("must have 1 to {VALUES_LIMIT} values"));
     }
     // EC2 treats these characters as wildcards, which could match unintended instances.

@@ -108,11 +108,12 @@ pub(super) fn read(mut section: Section<'_>) -> ServiceFragment {
 pub(crate) fn names(value: &Value) -> Result<Vec<ServiceName>, String> {
     let expected = "must be a list of services, such as [\"db-proxy\"]";
     let Value::Array(names) = value else { return Err(format!("{expected}, not {}", kind(value))) };
-    let named = |value: &Value| name::<ServiceName>(value).map_err(|problem| format!("{value}: {problem}"));
-    let names: Vec<ServiceName> = names.iter().map(named).collect::<Result<_, _>>()?;
-    let mut once = BTreeSet::new();
-    match names.iter().find(|name| !once.insert(*name)) {
-        Some(twice) => Err(format!("lists {twice} twice")),
+    let parse_name =
+        |value: &Value| name::<ServiceName>(value).map_err(|problem| format!("{value}: {problem}"));
+    let names: Vec<ServiceName> = names.iter().map(parse_name).collect::<Result<_, _>>()?;
+    let mut seen = BTreeSet::new();
+    match names.iter().find(|name| !seen.insert(*name)) {
+        Some(duplicate) => Err(format!("lists {duplicate} twice")),
         None => Ok(names),
     }
 }
@@ -197,15 +198,15 @@ pub(crate) fn probe(mut section: Section<'_>) -> ProbeFragment {
 /// Reports the keys that do not apply to this kind of probe.
 fn reject_other_kinds_keys(kind: ProbeKind, fragment: &mut ProbeFragment, section: &Section<'_>) {
     let sink = section.sink();
-    let of = [
+    let keys_by_kind = [
         (ProbeKind::Http, "http", fragment.path.present().map(|(_, location)| location)),
         (ProbeKind::Http, "http", fragment.status.present().map(|(_, location)| location)),
         (ProbeKind::Grpc, "grpc", fragment.service.present().map(|(_, location)| location)),
         (ProbeKind::Command, "command", fragment.command.present().map(|(_, location)| location)),
     ];
-    for (only, word, location) in of {
-        if let Some(location) = location.filter(|_| only != kind) {
-            sink.at(location, format!("applies only to kind = {word:?}"));
+    for (required_kind, kind_name, location) in keys_by_kind {
+        if let Some(location) = location.filter(|_| required_kind != kind) {
+            sink.at(location, format!("applies only to kind = {kind_name:?}"));
         }
     }
     if kind != ProbeKind::Http

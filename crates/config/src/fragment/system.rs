@@ -62,8 +62,8 @@ fn deadlines(mut section: Section<'_>) -> Option<SystemDeadlines> {
 
 fn login(mut section: Section<'_>) -> Option<SshLogin> {
     let sink = section.sink();
-    let (user, key) =
-        (section.read("user", label).required(sink), section.read("key", public_key).required(sink));
+    let user = section.read("user", label).required(sink);
+    let key = section.read("key", public_key).required(sink);
     section.finish(|_| None);
     Some(SshLogin { user: user?, key: key? })
 }

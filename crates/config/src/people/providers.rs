@@ -1,7 +1,7 @@
-//! Finds entries of `[people]` that match the tokens of other people's repositories.
+//! Finds entries of `[people]` that match the OIDC tokens of other people's repositories.
 //!
-//! All repositories of a CI provider share its issuer and choose their own audience. A claim such as `actor_id` therefore
-//! also matches a job that this user sets off in a stranger's repository.
+//! All repositories of a CI provider share its issuer and choose their own audience. A claim such as `actor_id`
+//! therefore also matches a job that this user triggers in a stranger's repository.
 
 use super::{Oidc, People};
 
@@ -9,8 +9,8 @@ struct Provider {
     /// The provider's term for its repositories.
     repositories: &'static str,
     is_issuer: fn(&str) -> bool,
-    /// The ids of a repository and of its owner, the recommended two first. Names do not count, because others can
-    /// register them later.
+    /// The claims that identify a repository or its owner by id. The notice recommends the first two. Claims with names
+    /// do not count, because someone else can register a name later.
     ids: &'static [&'static str],
 }
 
@@ -28,7 +28,8 @@ const PROVIDERS: [Provider; 2] = [
     },
 ];
 
-/// One notice for each provider that has such entries. A notice follows the host's name.
+/// One notice per provider, which lists the entries that are not limited to a repository or its owner. Each notice is
+/// printed after the host's name.
 #[must_use]
 pub fn token_notices(people: &People) -> Vec<String> {
     let notice = |provider: &Provider| {

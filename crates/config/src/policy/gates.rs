@@ -17,7 +17,7 @@ use crate::{
 
 pub(super) fn gate(mut section: Section<'_>) -> Option<Gate> {
     let name = section.read("name", text).required(section.sink());
-    let points = [GatePoint::Start, GatePoint::Wave, GatePoint::Done].map(|it| (it.word(), it));
+    let points = [GatePoint::Start, GatePoint::Wave, GatePoint::Done].map(|it| (it.label(), it));
     let at = section.read("at", one_of(points)).or(GatePoint::default());
     let approvals = section.read("approvals", number(0..=APPROVALS_LIMIT)).or(0);
     let self_approval = section.read("self_approval", boolean).or(false);
@@ -75,7 +75,7 @@ pub(super) fn alarm(mut section: Section<'_>) -> Option<Alarm> {
     let lasting = section
         .read("lasting", reject_sub_millisecond(duration(Duration::ZERO..=WAIT_LIMIT)))
         .or(DEFAULT_LASTING);
-    let actions = [AlarmAction::Halt, AlarmAction::Rollback].map(|it| (it.word(), it));
+    let actions = [AlarmAction::Halt, AlarmAction::Rollback].map(|it| (it.label(), it));
     let then = section.read("then", one_of(actions)).or(AlarmAction::default());
     section.finish(misplaced);
     Some(Alarm { name: name?, source: source?, lasting: lasting?, then: then? })

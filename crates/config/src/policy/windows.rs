@@ -15,22 +15,22 @@ pub fn open_hours(policy: &Policy) -> Vec<String> {
         .collect()
 }
 
-/// Warnings about windows that probably do not mean what they say.
+/// Warns of likely mistakes in windows, such as two gates that are never open at the same time.
 #[must_use]
 pub fn window_warnings(policy: &Policy) -> Vec<String> {
-    let mut found = Vec::new();
+    let mut warnings = Vec::new();
     for (index, (gate, window)) in windows(policy).enumerate() {
-        found.extend(schedule::warnings(window).iter().map(|text| format!("gate {}: {text}", gate.name)));
+        warnings.extend(schedule::warnings(window).iter().map(|text| format!("gate {}: {text}", gate.name)));
         let mut earlier = windows(policy).take(index).filter(|(other, _)| other.at == gate.at);
         if let Some((other, _)) = earlier.find(|(_, other)| schedule::are_disjoint(window, other)) {
-            found.push(format!(
+            warnings.push(format!(
                 "gates {} and {} are never open at the same time, but a rollout needs both. To allow either \
                  period, list both in `open` of one gate",
                 other.name, gate.name
             ));
         }
     }
-    found
+    warnings
 }
 
 fn windows(policy: &Policy) -> impl Iterator<Item = (&Gate, &Window)> {

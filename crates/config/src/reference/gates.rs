@@ -60,7 +60,7 @@ pub(super) fn gate() -> Vec<Key> {
         key(
             "gate[].at",
             "`\"start\"`, `\"wave\"` or `\"done\"`",
-            quoted(GatePoint::default().word()),
+            quoted(GatePoint::default().label()),
             "Whether it applies before the first change, before each later wave, or before the rollout completes.",
         ),
         key("gate[].approvals", "0 to 10", code(0), "Number of people who must approve the rollout."),
@@ -133,7 +133,7 @@ pub(super) fn alarm() -> Vec<Key> {
         key(
             "alarm[].then",
             "`\"halt\"` or `\"rollback\"`",
-            quoted(AlarmAction::default().word()),
+            quoted(AlarmAction::default().label()),
             "Reaction to an alarm that begins to fire during the rollout.",
         ),
     ]

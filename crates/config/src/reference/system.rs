@@ -4,7 +4,7 @@ use super::{Key, code, key, quoted, time};
 use crate::DEFAULTS;
 
 pub(super) fn keys() -> Vec<Key> {
-    let own = [
+    let general = [
         key(
             "system.kind",
             "`\"nixos\"` or `\"script\"`",
@@ -36,7 +36,7 @@ pub(super) fn keys() -> Vec<Key> {
             "NixOS only: systemd units whose failure does not fail a release. `*` matches any text. The lists of the old and the new system both apply.",
         ),
     ];
-    own.into_iter().chain(confirmation()).chain(releases()).collect()
+    general.into_iter().chain(confirmation()).chain(releases()).collect()
 }
 
 fn confirmation() -> Vec<Key> {

@@ -130,11 +130,15 @@ const INVENTORIES: [&str; 3] = [
     r#"inventory = { kind = "ec2", tags = { TAG = "prod" }, address = "ipv6", port = 7400, region = "eu-west-1", poll = "1m" }"#,
 ];
 
-fn keys_of(value: &Value, name: &str, keys: &mut BTreeSet<String>) {
+fn collect_keys(value: &Value, name: &str, keys: &mut BTreeSet<String>) {
     match value {
         Value::Table(table) => {
             for (key, value) in table {
-                keys_of(value, &if name.is_empty() { key.clone() } else { format!("{name}.{key}") }, keys);
+                collect_keys(
+                    value,
+                    &if name.is_empty() { key.clone() } else { format!("{name}.{key}") },
+                    keys,
+                );
             }
         }
         Value::Array(items) => {
@@ -142,7 +146,7 @@ fn keys_of(value: &Value, name: &str, keys: &mut BTreeSet<String>) {
             items
                 .iter()
                 .filter(|item| item.is_table())
-                .for_each(|item| keys_of(item, &format!("{name}[]"), keys));
+                .for_each(|item| collect_keys(item, &format!("{name}[]"), keys));
         }
         _ => {
             keys.insert(name.to_owned());
@@ -152,7 +156,7 @@ fn keys_of(value: &Value, name: &str, keys: &mut BTreeSet<String>) {
 
 #[test]
 fn reference_lists_exactly_the_parsed_keys() {
-    let mut read = BTreeSet::new();
+    let mut parsed = BTreeSet::new();
     let first = (PROBES[0], BALANCERS[0], INVENTORIES[0]);
     let probes = PROBES.map(|probe| (probe, first.1, first.2));
     let balancers = BALANCERS.map(|balancer| (first.0, balancer, first.2));
@@ -162,17 +166,17 @@ fn reference_lists_exactly_the_parsed_keys() {
         let tls = if inventory.contains("ec2") { "tls = ['aws', '/t']\nca = '/c'" } else { "tls = '/t'" };
         let text = format!("{inventory}\n{}", text.replace("TLS", tls));
         crate::parse("dir", &[("all.toml".into(), text.clone())]).expect("every key should be accepted");
-        keys_of(&toml::from_str(&text).unwrap(), "", &mut read);
+        collect_keys(&toml::from_str(&text).unwrap(), "", &mut parsed);
     }
     // `beside` conflicts with other keys here, so `tests/beside.rs` covers it.
-    read.insert("service.NAME.beside".to_owned());
+    parsed.insert("service.NAME.beside".to_owned());
     // The demo's balancer is deliberately undocumented.
-    read.remove("service.NAME.balancer.url");
-    read.remove("service.NAME.balancer.group");
+    parsed.remove("service.NAME.balancer.url");
+    parsed.remove("service.NAME.balancer.group");
     // The program and its arguments are one value.
-    read.remove("service.NAME.probe.command[]");
-    read.remove("people.NAME.oidc.claims.project_id");
-    let written: BTreeSet<String> = [
+    parsed.remove("service.NAME.probe.command[]");
+    parsed.remove("people.NAME.oidc.claims.project_id");
+    let documented: BTreeSet<String> = [
         host(),
         fleet(),
         store::keys(),
@@ -186,16 +190,16 @@ fn reference_lists_exactly_the_parsed_keys() {
     .flatten()
     .map(|key| key.name.to_owned())
     .collect();
-    assert_eq!(read, written);
+    assert_eq!(parsed, documented);
 }
 
 #[test]
 fn the_reference_names_every_key_of_a_policy() {
-    let named: BTreeSet<&str> = policy()
+    let documented: BTreeSet<&str> = policy()
         .iter()
         .map(|key| key.name.split_once(['.', '[']).map_or(key.name, |(table, _)| table))
         .collect();
-    assert_eq!(named, crate::policy::POLICY_KEYS.into_iter().collect());
+    assert_eq!(documented, crate::policy::POLICY_KEYS.into_iter().collect());
 }
 
 #[test]

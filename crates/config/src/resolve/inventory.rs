@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, net::SocketAddr};
 
 use model::HostId;
-use ports::{Listed, ListedState};
+use ports::{ListedHost, ListedState};
 
 use super::{check_loopback, check_unique, program};
 use crate::{
@@ -64,7 +64,7 @@ fn list(
     agent: Option<&Agent>,
     must_be_loopback: bool,
     sink: &Sink,
-) -> Option<Vec<Listed>> {
+) -> Option<Vec<ListedHost>> {
     let kind = fragment.kind.required(sink);
     let location = fragment.hosts.present().map(|(_, location)| location.clone());
     let fragments = fragment.hosts.required(sink)?;
@@ -84,25 +84,25 @@ fn list(
             check_unique(&mut hosts, host.clone(), location, sink);
         }
         if let Some(agent) = agent {
-            check_own(listed, agent, sink);
+            check_own_entry(listed, agent, sink);
         }
     }
-    let readable = fragments.iter().all(|listed| listed.host.present().is_some());
+    let all_names_valid = fragments.iter().all(|listed| listed.host.present().is_some());
     if let (Some(location), Some(agent)) = (location, agent)
-        && readable
+        && all_names_valid
         && !hosts.contains_key(&agent.host)
     {
         sink.at(&location, format!("must list this host, {} at {}", agent.host, agent.advertise));
     }
     let listed = fragments.into_iter().zip(0..).map(|(fragment, launched)| listed(fragment, launched, sink));
     // Collect first, so that one invalid entry does not hide the problems of the others.
-    let listed: Vec<Option<Listed>> = listed.collect();
+    let listed: Vec<Option<ListedHost>> = listed.collect();
     kind?;
     listed.into_iter().collect()
 }
 
 /// Checks that this host's inventory entry matches its `[agent]` table.
-fn check_own(listed: &HostFragment, agent: &Agent, sink: &Sink) {
+fn check_own_entry(listed: &HostFragment, agent: &Agent, sink: &Sink) {
     if listed.host.present().is_none_or(|(host, _)| *host != agent.host) {
         return;
     }
@@ -112,16 +112,16 @@ fn check_own(listed: &HostFragment, agent: &Agent, sink: &Sink) {
         sink.at(location, format!("must be {advertise}, the address that this host advertises"));
     }
     if let Some((_, location)) = listed.zone.present()
-        && let Some(own) = &agent.zone
-        && listed.zone.present().is_some_and(|(zone, _)| zone != own)
+        && let Some(own_zone) = &agent.zone
+        && listed.zone.present().is_some_and(|(zone, _)| zone != own_zone)
     {
-        sink.at(location, format!("must be {own:?}, to match this host's agent.zone"));
+        sink.at(location, format!("must be {own_zone:?}, to match this host's agent.zone"));
     }
 }
 
-fn listed(fragment: HostFragment, launched: u64, sink: &Sink) -> Option<Listed> {
+fn listed(fragment: HostFragment, launched: u64, sink: &Sink) -> Option<ListedHost> {
     let host = fragment.host.required(sink);
     let address = fragment.address.required(sink);
     let zone = fragment.zone.optional();
-    Some(Listed { host: host?, address: address?, zone: zone?, launched, state: ListedState::Present })
+    Some(ListedHost { host: host?, address: address?, zone: zone?, launched, state: ListedState::Present })
 }

@@ -9,14 +9,14 @@ use crate::{
     problem::{Location, Sink},
 };
 
-type After<'a> = BTreeMap<&'a ServiceName, (&'a Vec<ServiceName>, &'a Location)>;
+type Dependencies<'a> = BTreeMap<&'a ServiceName, (&'a Vec<ServiceName>, &'a Location)>;
 
 pub(super) fn check(fragments: &[(ServiceName, ServiceFragment)], sink: &Sink) {
     let known: BTreeSet<&ServiceName> = fragments.iter().map(|(name, _)| name).collect();
     let present = fragments.iter().filter_map(|(name, fragment)| Some((name, fragment.after.present()?)));
-    let after: After<'_> = present.collect();
-    for (name, (named, location)) in &after {
-        for other in *named {
+    let after: Dependencies<'_> = present.collect();
+    for (name, (required, location)) in &after {
+        for other in *required {
             if other == *name {
                 sink.at(location, "must not include the service itself");
             } else if !known.contains(other) {
@@ -32,21 +32,21 @@ pub(super) fn check(fragments: &[(ServiceName, ServiceFragment)], sink: &Sink) {
     }
     for name in after.keys() {
         if let Some(cycle) = find_cycle(name, &after) {
-            let words: Vec<&str> = cycle.iter().map(|name| name.as_str()).collect();
-            sink.at(after[name].1, format!("has a dependency cycle: {}", words.join(" after ")));
+            let names: Vec<&str> = cycle.iter().map(|name| name.as_str()).collect();
+            sink.at(after[name].1, format!("has a dependency cycle: {}", names.join(" after ")));
         }
     }
 }
 
 /// Finds a cycle in which `first` has the smallest name, so that each cycle is reported only once.
-fn find_cycle<'a>(first: &'a ServiceName, after: &After<'a>) -> Option<Vec<&'a ServiceName>> {
+fn find_cycle<'a>(first: &'a ServiceName, after: &Dependencies<'a>) -> Option<Vec<&'a ServiceName>> {
     let mut visited = BTreeSet::new();
     let mut path = vec![first];
     // The unvisited dependencies at each level of the depth-first search.
     let mut stack = vec![dependencies(first, after)];
     while let Some(choices) = stack.last_mut() {
         match choices.pop() {
-            Some(name) if name == first && 1 < path.len() => {
+            Some(name) if name == first && path.len() > 1 => {
                 path.push(name);
                 return Some(path);
             }
@@ -64,6 +64,6 @@ fn find_cycle<'a>(first: &'a ServiceName, after: &After<'a>) -> Option<Vec<&'a S
     None
 }
 
-fn dependencies<'a>(name: &ServiceName, after: &After<'a>) -> Vec<&'a ServiceName> {
-    after.get(name).map(|(named, _)| named.iter().rev().collect()).unwrap_or_default()
+fn dependencies<'a>(name: &ServiceName, after: &Dependencies<'a>) -> Vec<&'a ServiceName> {
+    after.get(name).map(|(required, _)| required.iter().rev().collect()).unwrap_or_default()
 }

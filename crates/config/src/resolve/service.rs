@@ -55,45 +55,53 @@ fn check_ports(fragments: &[(ServiceName, ServiceFragment)], agent: Option<&Agen
     });
     for (fragment, first, instances) in ranges {
         let Some((port, location)) = first.present() else { continue };
-        let (count, further) = instances.map_or((1, location), |(count, location)| (*count, location));
+        let (count, instances_location) =
+            instances.map_or((1, location), |(count, location)| (*count, location));
         let Some(last) = port.checked_add(count - 1) else {
             let last = u32::from(*port) + u32::from(count) - 1;
             sink.at(
-                further,
+                instances_location,
                 format!("the last of {count} instances would need port {last}, but the maximum is 65535"),
             );
             continue;
         };
         let ports = *port..=last;
         let first_taken = ports.clone().find_map(|port| Some((port, *taken.get(&port)?)));
-        if let Some((found, by)) = first_taken {
-            report_port_conflict(found, &by.key, (*port, location), further, sink);
+        if let Some((conflict, used_by)) = first_taken {
+            report_port_conflict(conflict, &used_by.key, (*port, location), instances_location, sink);
         } else {
             taken.extend(ports.clone().map(|port| (port, location)));
         }
         let Some(agent) = agent.filter(|agent| ports.contains(&agent.listen.port())) else { continue };
         let ip = fragment.address.present().map_or(default_ip(agent), |(ip, _)| *ip);
         if agent.listen.ip().is_unspecified() || agent.listen.ip() == ip {
-            report_port_conflict(agent.listen.port(), "agent.listen", (*port, location), further, sink);
+            report_port_conflict(
+                agent.listen.port(),
+                "agent.listen",
+                (*port, location),
+                instances_location,
+                sink,
+            );
         }
     }
 }
 
-/// Reports that port `found` is taken: at the port's key for the first instance, and at `instances` for the others.
+/// Reports that port `conflict` is taken. The problem is attributed to the port's key if it affects the first instance,
+/// and otherwise to the `instances` key.
 fn report_port_conflict(
-    found: u16,
-    by: &str,
+    conflict: u16,
+    used_by: &str,
     (port, location): (u16, &Location),
-    further: &Location,
+    instances_location: &Location,
     sink: &Sink,
 ) {
-    if found == port {
-        sink.at(location, format!("{port} is already used by {by}"));
+    if conflict == port {
+        sink.at(location, format!("{port} is already used by {used_by}"));
     } else {
-        let number = found - port;
+        let number = conflict - port;
         sink.at(
-            further,
-            format!("instance {number} would listen on port {found}, which is already used by {by}"),
+            instances_location,
+            format!("instance {number} would listen on port {conflict}, which is already used by {used_by}"),
         );
     }
 }
@@ -196,7 +204,8 @@ fn programs(fragment: ProgramsFragment, sink: &Sink) -> Option<Programs> {
     {
         sink.at(location, "needs a `user` other than root: the firewall rule matches that user");
     }
-    let (user, group) = (fragment.user.optional(), fragment.group.optional());
+    let user = fragment.user.optional();
+    let group = fragment.group.optional();
     let working_directory = fragment.working_directory.optional();
     let environment_files = fragment.environment_files.or(Vec::new());
     let stop_signal = fragment.stop_signal.or(DEFAULTS.stop_signal);
@@ -221,9 +230,11 @@ fn programs(fragment: ProgramsFragment, sink: &Sink) -> Option<Programs> {
 }
 
 pub(crate) fn limits(fragment: LimitsFragment) -> Option<Limits> {
-    let (open_files, core_bytes) = (fragment.open_files.optional(), fragment.core_bytes.optional());
+    let open_files = fragment.open_files.optional();
+    let core_bytes = fragment.core_bytes.optional();
     let processes = fragment.processes.optional();
-    let (memory_bytes, cpu_weight) = (fragment.memory_bytes.optional(), fragment.cpu_weight.optional());
+    let memory_bytes = fragment.memory_bytes.optional();
+    let cpu_weight = fragment.cpu_weight.optional();
     Some(Limits {
         open_files: open_files?,
         core_bytes: core_bytes?,
@@ -234,7 +245,8 @@ pub(crate) fn limits(fragment: LimitsFragment) -> Option<Limits> {
 }
 
 pub(super) fn signatures(fragment: SignaturesFragment, sink: &Sink) -> Option<Signatures> {
-    let (people, signers) = (fragment.people.required(sink), fragment.signers.required(sink));
+    let people = fragment.people.required(sink);
+    let signers = fragment.signers.required(sink);
     Some(Signatures { people: people?, signers: signers? })
 }
 

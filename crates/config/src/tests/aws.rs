@@ -35,15 +35,15 @@ fn instance(address: &str) -> Instance {
     }
 }
 
-fn parse_extra(instance: &Instance, more: &str) -> Result<Settings, Vec<Problem>> {
-    let sources = [("10.toml".to_owned(), EC2.to_owned()), ("20.toml".to_owned(), more.to_owned())];
+fn parse_extra(instance: &Instance, extra: &str) -> Result<Settings, Vec<Problem>> {
+    let sources = [("10.toml".to_owned(), EC2.to_owned()), ("20.toml".to_owned(), extra.to_owned())];
     parse_with("/etc/d", &sources, Some(instance))
 }
 
-fn loaded(more: &str) -> Loaded {
+fn loaded(extra: &str) -> Loaded {
     let folder = tempfile::tempdir().unwrap();
     std::fs::write(folder.path().join("10.toml"), EC2).unwrap();
-    std::fs::write(folder.path().join("20.toml"), more).unwrap();
+    std::fs::write(folder.path().join("20.toml"), extra).unwrap();
     load(folder.path()).expect("valid configuration")
 }
 
@@ -75,8 +75,9 @@ fn host_identity_comes_from_instance_metadata() {
 
 #[test]
 fn files_override_instance_metadata() {
-    let more = "agent = { host = \"h9\", advertise = \"10.9.9.9:9\", zone = \"z\" }\ninventory.port = 7500\n";
-    let Loaded::Whole(settings) = loaded(more) else { panic!("expected complete settings") };
+    let extra =
+        "agent = { host = \"h9\", advertise = \"10.9.9.9:9\", zone = \"z\" }\ninventory.port = 7500\n";
+    let Loaded::Complete(settings) = loaded(extra) else { panic!("expected complete settings") };
     assert_eq!(settings.agent.host.as_str(), "h9");
     assert_eq!(settings.agent.advertise, address("10.9.9.9:9"));
     assert_eq!(settings.agent.zone.as_deref(), Some("z"));
@@ -91,7 +92,7 @@ fn partial_config_lists_keys_needing_metadata() {
     };
     assert_eq!(partial.keys, ["agent.host", "agent.advertise"]);
     assert_eq!(partial.address, AddressKind::Ipv6);
-    assert_eq!(partial.with(&instance("fd00::7")).unwrap().agent.advertise, address("[fd00::7]:7400"));
+    assert_eq!(partial.complete(&instance("fd00::7")).unwrap().agent.advertise, address("[fd00::7]:7400"));
     let sources = [("10.toml".to_owned(), EC2.to_owned())];
     assert_eq!(
         messages(parse("/etc/d", &sources)),
@@ -105,24 +106,24 @@ fn partial_config_lists_keys_needing_metadata() {
 
 #[test]
 fn plaintext_off_loopback_requires_insecure() {
-    let more = "transport.insecure = false\nagent.listen = \"127.0.0.7:7400\"\n";
-    parse_extra(&instance("127.0.0.7"), more).expect("loopback needs no TLS");
-    let found = messages(parse_extra(&instance("10.0.0.7"), more));
-    assert_eq!(found.len(), 1, "{found:?}");
-    assert!(found[0].starts_with("10.toml: agent.advertise: must be a loopback address"), "{found:?}");
+    let extra = "transport.insecure = false\nagent.listen = \"127.0.0.7:7400\"\n";
+    parse_extra(&instance("127.0.0.7"), extra).expect("loopback needs no TLS");
+    let problems = messages(parse_extra(&instance("10.0.0.7"), extra));
+    assert_eq!(problems.len(), 1, "{problems:?}");
+    assert!(problems[0].starts_with("10.toml: agent.advertise: must be a loopback address"), "{problems:?}");
 }
 
 #[test]
 fn keys_of_the_other_kind_are_refused() {
-    let more = "inventory.hosts = []\nservice.web.balancer.url = \"http://127.0.0.1:1\"\n";
+    let extra = "inventory.hosts = []\nservice.web.balancer.url = \"http://127.0.0.1:1\"\n";
     assert_eq!(
-        messages(parse_extra(&instance("10.0.0.7"), more)),
+        messages(parse_extra(&instance("10.0.0.7"), extra)),
         [
             "20.toml: inventory.hosts: applies only to kind = \"static\"",
             "20.toml: service.web.balancer.url: applies only to kind = \"local\""
         ]
     );
-    check(
+    assert_problems(
         "inventory.tags = { a = \"b\" }\ninventory.poll = \"5s\"\nservice.web.balancer.target_groups = []\n",
         "20.toml: inventory.tags: applies only to kind = \"ec2\"
          20.toml: inventory.poll: applies only to kind = \"ec2\" or \"program\"
@@ -133,7 +134,7 @@ fn keys_of_the_other_kind_are_refused() {
 
 #[test]
 fn tags_and_target_groups_are_checked() {
-    let more = r#"
+    let extra = r#"
         inventory.tags = { "role" = [], a = 1, b = "x*" }
         service.web.balancer.target_groups = [
             { arn = "arn:aws:elasticloadbalancing:eu-west-1:1:loadbalancer/app/web/1" },
@@ -145,7 +146,7 @@ fn tags_and_target_groups_are_checked() {
     "#;
     let groups = "20.toml: service.web.balancer.target_groups";
     assert_eq!(
-        messages(parse_extra(&instance("10.0.0.7"), more)),
+        messages(parse_extra(&instance("10.0.0.7"), extra)),
         [
             "20.toml: inventory.tags.a: must be a quoted string, not a whole number; use a list for several values".into(),
             "20.toml: inventory.tags.b: \"x*\" contains an EC2 wildcard; list the exact values".into(),

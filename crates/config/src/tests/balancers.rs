@@ -4,9 +4,9 @@ use super::*;
 
 const CHECK: &str = "kind = 'check', port = 8999, interval = '2s', fall = 3, rise = 2";
 
-fn api(lines: &str) -> Service {
-    let more = format!("[service.api]\nport = 9000\n{lines}");
-    let mut settings = read(&[("10.toml", EXAMPLE), ("20.toml", &more)]).unwrap();
+fn api_service(lines: &str) -> Service {
+    let extra = format!("[service.api]\nport = 9000\n{lines}");
+    let mut settings = read(&[("10.toml", EXAMPLE), ("20.toml", &extra)]).unwrap();
     settings.services.remove(&"api".parse::<model::ServiceName>().unwrap()).unwrap()
 }
 
@@ -20,19 +20,20 @@ fn responder_defaults_to_service_address() {
         drain: Duration::from_secs(30),
         from: Vec::new(),
     };
-    let default = api(&format!("address = '127.0.0.9'\nbalancer = {{ {CHECK} }}"));
+    let default = api_service(&format!("address = '127.0.0.9'\nbalancer = {{ {CHECK} }}"));
     assert_eq!(default.balancer, Some(Balancer::Check(expected.clone())));
-    let own = api(&format!("balancer = {{ {CHECK}, address = '::', from = ['10.0.0.0/24', '::1'] }}"));
+    let custom =
+        api_service(&format!("balancer = {{ {CHECK}, address = '::', from = ['10.0.0.0/24', '::1'] }}"));
     let from = vec!["10.0.0.0/24".parse().unwrap(), "::1/128".parse().unwrap()];
     assert_eq!(
-        own.balancer,
+        custom.balancer,
         Some(Balancer::Check(CheckBalancer { listen: address("[::]:8999"), from, ..expected }))
     );
 }
 
 #[test]
 fn invalid_balancer_keys_are_reported() {
-    check(
+    assert_problems(
         &format!(
             "[service.a]\nport = 8998\ninstances = 2\nbalancer = {{ {CHECK} }}
              [service.b]\nport = 9100\nbalancer = {{ kind = 'check', from = ['lb.example'], command = ['x'] }}
@@ -62,15 +63,17 @@ fn a_tilde_is_the_home_directory_in_every_path() {
         working_directory = '~'\nenvironment_files = ['-~/env']\nsources = ['~/builds']
         probe = { kind = 'command', command = ['~/probe'] }";
     let settings = read(&[("10.toml", text)]).unwrap();
-    let at = |name: &str| home.join(name).to_str().unwrap().to_owned();
+    let in_home = |name: &str| home.join(name).to_str().unwrap().to_owned();
     assert_eq!(settings.agent.state_dir, home.join("state"));
     assert_eq!(settings.transport.tls.unwrap().folder, Some(home.join("tls")));
-    let program =
-        Program { command: vec![at("hosts"), at("list"), "~x".into()], timeout: Duration::from_secs(10) };
+    let program = Program {
+        command: vec![in_home("hosts"), in_home("list"), "~x".into()],
+        timeout: Duration::from_secs(10),
+    };
     assert_eq!(settings.inventory, Inventory::Program { program, poll: Duration::from_secs(30), port: 7400 });
     let web = settings.services.values().next().unwrap();
     assert_eq!(web.programs.working_directory.as_ref(), Some(&home));
     assert_eq!(web.programs.environment_files, [EnvironmentFile { path: home.join("env"), optional: true }]);
-    assert_eq!(web.sources, [at("builds")]);
-    assert!(matches!(&web.probe, Some(ProbeSpec::Command { argv, .. }) if argv[..] == [at("probe")]));
+    assert_eq!(web.sources, [in_home("builds")]);
+    assert!(matches!(&web.probe, Some(ProbeSpec::Command { argv, .. }) if argv[..] == [in_home("probe")]));
 }

@@ -1,10 +1,10 @@
-//! The second port of a service.
+//! The `beside` key, which gives a service a second port for blue-green updates.
 
 const BALANCER: &str = "balancer = { kind = 'local', url = 'http://127.0.0.1:7500' }";
 
 fn read(lines: &str) -> Result<Option<u16>, String> {
-    let more = format!("[service.api]\nport = 9000\n{lines}");
-    let read = crate::parse("dir", &[("1.toml".into(), crate::EXAMPLE.into()), ("2.toml".into(), more)]);
+    let extra = format!("[service.api]\nport = 9000\n{lines}");
+    let read = crate::parse("dir", &[("1.toml".into(), crate::EXAMPLE.into()), ("2.toml".into(), extra)]);
     let settings = read.map_err(|problems| format!("{problems:?}"))?;
     Ok(settings.services[&"api".parse::<model::ServiceName>().unwrap()].beside)
 }

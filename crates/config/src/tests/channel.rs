@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::*;
 
-fn parse_extra(more: &str) -> Result<Settings, Vec<Problem>> {
-    read(&[("10.toml", EXAMPLE), ("20.toml", more)])
+fn parse_extra(extra: &str) -> Result<Settings, Vec<Problem>> {
+    read(&[("10.toml", EXAMPLE), ("20.toml", extra)])
 }
 
 #[test]
@@ -25,7 +25,7 @@ fn channel_poll_defaults_to_ten_seconds() {
 #[test]
 fn invalid_channel_is_rejected() {
     let long = format!("https://h/{}", "a".repeat(512));
-    for (more, expected) in [
+    for (extra, expected) in [
         ("service.web.channel = {}".to_owned(), "service.web.channel.url: is required"),
         (
             r#"service.web.channel.url = "releases/web""#.to_owned(),
@@ -56,7 +56,8 @@ fn invalid_channel_is_rejected() {
             "service.web.channel.url: must be a loopback address",
         ),
     ] {
-        let problems: Vec<String> = parse_extra(&more).unwrap_err().iter().map(ToString::to_string).collect();
+        let problems: Vec<String> =
+            parse_extra(&extra).unwrap_err().iter().map(ToString::to_string).collect();
         assert_eq!(problems.len(), 1, "{problems:?}");
         assert!(problems[0].contains(expected), "{expected}\nnot in {problems:?}");
     }

@@ -4,8 +4,8 @@ use super::*;
 
 #[track_caller]
 fn assert_rejected(text: &str, expected: &str) {
-    let found = policy(text, "p.toml").expect_err(text);
-    assert!(matches!(&found[..], [it] if it.to_string().contains(expected)), "{text}: {found:?}");
+    let problems = policy(text, "p.toml").expect_err(text);
+    assert!(matches!(&problems[..], [it] if it.to_string().contains(expected)), "{text}: {problems:?}");
 }
 
 #[test]
@@ -21,7 +21,7 @@ fn gates_and_alarms_are_read() {
             { name = "d", cloudwatch = "arn:aws:cloudwatch:eu-west-1:123456789012:alarm:web: p99" },
         ]
     "#;
-    let found = policy(text, "p.toml").unwrap();
+    let parsed = policy(text, "p.toml").unwrap();
     let window = Window {
         open: vec!["Mon".into()],
         closed: vec!["2027-05-01".into()],
@@ -31,24 +31,24 @@ fn gates_and_alarms_are_read() {
     };
     let approval =
         Gate { name: "b".into(), at: GatePoint::Wave, approvals: 2, self_approval: true, window: None };
-    assert_eq!(found.gates, [Gate { name: "a".into(), window: Some(window), ..Gate::default() }, approval]);
-    let reactions: Vec<_> = found.alarms.iter().map(|it| (it.lasting, it.then)).collect();
+    assert_eq!(parsed.gates, [Gate { name: "a".into(), window: Some(window), ..Gate::default() }, approval]);
+    let reactions: Vec<_> = parsed.alarms.iter().map(|it| (it.lasting, it.then)).collect();
     assert_eq!(
         reactions,
         [(Duration::from_secs(5), AlarmAction::Rollback), (DEFAULT_LASTING, AlarmAction::Halt)]
     );
-    assert_eq!(found.order, HostOrder::Zone);
+    assert_eq!(parsed.order, HostOrder::Zone);
 }
 
 #[test]
 fn a_percentage_is_a_whole_number_up_to_100() {
-    let found = policy("max_unavailable = '25%'\nwave = '100 %'", "p.toml").unwrap();
+    let parsed = policy("max_unavailable = '25%'\nwave = '100 %'", "p.toml").unwrap();
     let expected = model::Policy {
         max_unavailable_percent: Some(25),
         wave_percent: Some(100),
         ..model::policy::DEFAULTS
     };
-    assert_eq!(found, expected);
+    assert_eq!(parsed, expected);
     for value in ["0%", "101%", "12.5%", "-1%", "25", "%"] {
         assert_rejected(&format!("wave = '{value}'"), "from \"1%\" to \"100%\"");
     }
@@ -91,8 +91,8 @@ fn an_invalid_alarm_is_refused() {
 
 #[test]
 fn only_urls_under_a_listed_prefix_are_allowed() {
-    let more = "alarms.allow = ['http://p.example', 'https://s.example/web/']";
-    let alarms = read(&[("10.toml", EXAMPLE), ("20.toml", more)]).unwrap().alarms;
+    let extra = "alarms.allow = ['http://p.example', 'https://s.example/web/']";
+    let alarms = read(&[("10.toml", EXAMPLE), ("20.toml", extra)]).unwrap().alarms;
     for (url, is_allowed) in [
         ("http://p.example", true),
         ("https://s.example/web/errors", true),
@@ -113,8 +113,8 @@ fn only_urls_under_a_listed_prefix_are_allowed() {
 
 #[test]
 fn an_alarms_url_may_end_in_the_query_path() {
-    let more = "alarms.allow = ['http://p/prom', 'http://q/api/v1/query', 'http://r/api/v1/query/below']";
-    let alarms = read(&[("10.toml", EXAMPLE), ("20.toml", more)]).unwrap().alarms;
+    let extra = "alarms.allow = ['http://p/prom', 'http://q/api/v1/query', 'http://r/api/v1/query/below']";
+    let alarms = read(&[("10.toml", EXAMPLE), ("20.toml", extra)]).unwrap().alarms;
     for (url, expected) in [
         ("http://p/prom", Some("http://p/prom/api/v1/query")),
         ("http://p/prom/api/v1/query", Some("http://p/prom/api/v1/query")),
@@ -145,7 +145,7 @@ fn short_lasting_on_metrics_alarm_warns() {
 
 #[test]
 fn invalid_alarms_table_reports_all_problems() {
-    check(
+    assert_problems(
         "[alarms]\nallow = ['http://']\npoll = '0s'\nprogram.a.timeout = '1s'",
         "20.toml: alarms.allow: entry 1 must be an http:// or https:// URL without a user, spaces or `#`
          20.toml: alarms.poll: must be 100ms to 5m

@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn invalid_service_keys_are_reported() {
-    check(
+    assert_problems(
         r#"
         [service."bad name"]
         port = 1
@@ -46,7 +46,7 @@ fn invalid_service_keys_are_reported() {
 
 #[test]
 fn invalid_probe_keys_are_reported() {
-    check(
+    assert_problems(
         r#"
         [service.a]
         port = 1
@@ -109,12 +109,15 @@ fn invalid_probe_keys_are_reported() {
 #[test]
 fn balancer_url_must_be_http_host_and_port() {
     for url in ["http://127.0.0.1:80", "http://[::1]:80/", "http://localhost:80"] {
-        check(&format!("[service.api]\nport = 9\nbalancer = {{ kind = 'local', url = {url:?} }}"), "");
+        assert_problems(
+            &format!("[service.api]\nport = 9\nbalancer = {{ kind = 'local', url = {url:?} }}"),
+            "",
+        );
     }
     for url in
         ["http://127.0.0.1", "127.0.0.1:80", "http://:80", "http://a:0", "http://a:80/x", "http://a:99999"]
     {
-        check(
+        assert_problems(
             &format!("[service.api]\nport = 9\nbalancer = {{ kind = 'local', url = {url:?} }}"),
             "20.toml: service.api.balancer.url: must be http://HOST:PORT, with nothing after it",
         );
@@ -123,7 +126,7 @@ fn balancer_url_must_be_http_host_and_port() {
 
 #[test]
 fn nix_store_keys_are_validated() {
-    check(
+    assert_problems(
         r#"
         [store]
         kind = "directory"
@@ -135,7 +138,7 @@ fn nix_store_keys_are_validated() {
         20.toml: store.nix_bin: applies only to store.kind = "nix"
         "#,
     );
-    check(
+    assert_problems(
         r#"
         [store]
         kind = "nix"

@@ -6,7 +6,7 @@ const LOOPBACK: &str = "must be a loopback address: without TLS, traffic could b
 
 #[test]
 fn plaintext_stays_on_loopback_unless_it_is_allowed() {
-    let more = r#"
+    let extra = r#"
         agent.listen = "0.0.0.0:7400"
         agent.advertise = "10.0.0.1:7400"
         inventory.hosts = [{ host = "h1", address = "10.0.0.1:7400" }, { host = "h2", address = "10.0.0.2:7400" }]
@@ -17,10 +17,13 @@ fn plaintext_stays_on_loopback_unless_it_is_allowed() {
     "#;
     let keys =
         ["agent.listen", "agent.advertise", "inventory.hosts[0].address", "inventory.hosts[1].address"];
-    let problems = read(&[("10.toml", EXAMPLE), ("20.toml", more)]).unwrap_err();
+    let problems = read(&[("10.toml", EXAMPLE), ("20.toml", extra)]).unwrap_err();
     for key in keys {
         let expected = format!("20.toml: {key}: {LOOPBACK}");
-        assert!(problems.iter().any(|found| found.to_string() == expected), "{expected}\nin {problems:#?}");
+        assert!(
+            problems.iter().any(|problem| problem.to_string() == expected),
+            "{expected}\nin {problems:#?}"
+        );
     }
     let balancers = [
         ("service.job.balancer.url", "a host name cannot be verified"),
@@ -28,7 +31,8 @@ fn plaintext_stays_on_loopback_unless_it_is_allowed() {
     ];
     let assert_balancers_reported = |problems: &[Problem]| {
         for (key, text) in balancers {
-            let is_reported = problems.iter().any(|found| found.key == key && found.text.contains(text));
+            let is_reported =
+                problems.iter().any(|problem| problem.key == key && problem.text.contains(text));
             assert!(is_reported, "{key}: {text}\nin {problems:#?}");
         }
     };
@@ -36,12 +40,12 @@ fn plaintext_stays_on_loopback_unless_it_is_allowed() {
     assert_balancers_reported(&problems);
 
     // TLS covers only the agents' connections, not those to balancers.
-    let tls = format!("transport.tls = \"/tls\"\n{more}");
+    let tls = format!("transport.tls = \"/tls\"\n{extra}");
     let problems = read(&[("10.toml", EXAMPLE), ("20.toml", &tls)]).unwrap_err();
     assert_eq!(problems.len(), balancers.len(), "{problems:#?}");
     assert_balancers_reported(&problems);
 
-    let insecure = format!("transport.insecure = true\n{more}");
+    let insecure = format!("transport.insecure = true\n{extra}");
     let settings = read(&[("10.toml", EXAMPLE), ("20.toml", &insecure)]).expect("insecure allows plaintext");
     assert!(settings.transport.insecure);
     let web = &settings.services[&"web".parse().unwrap()];
@@ -50,7 +54,7 @@ fn plaintext_stays_on_loopback_unless_it_is_allowed() {
 
 #[test]
 fn unspecified_address_cannot_be_advertised() {
-    check(
+    assert_problems(
         r#"
         transport.insecure = true
         agent.listen = "0.0.0.0:7400"
@@ -64,7 +68,7 @@ fn unspecified_address_cannot_be_advertised() {
 
 #[test]
 fn inventory_rejects_duplicates_and_mismatches() {
-    check(
+    assert_problems(
         r#"
         inventory.hosts = [
             { host = "h1", address = "127.0.0.9:7400", zone = "b" },
@@ -91,13 +95,16 @@ fn inventory_rejects_duplicates_and_mismatches() {
 
 #[test]
 fn inventory_must_list_this_host_once() {
-    check("agent.host = \"h9\"", "10.toml: inventory.hosts: must list this host, h9 at 127.0.0.1:7400");
-    check(
+    assert_problems(
+        "agent.host = \"h9\"",
+        "10.toml: inventory.hosts: must list this host, h9 at 127.0.0.1:7400",
+    );
+    assert_problems(
         "inventory.hosts = []\ncluster.bootstrap_expect = 1",
         "20.toml: inventory.hosts: must list this host, h1 at 127.0.0.1:7400
          20.toml: cluster.bootstrap_expect: must be 1 to 0: a cluster cannot form with more hosts than inventory.hosts lists",
     );
-    check(
+    assert_problems(
         r#"inventory.hosts = [{ host = "h1", address = "127.0.0.1:7400" }, { host = "h1", address = "127.0.0.1:7400" }]"#,
         "20.toml: inventory.hosts[1].address: 127.0.0.1:7400 is already used by inventory.hosts[0].address
          20.toml: inventory.hosts[1].host: h1 is already used by inventory.hosts[0].host",
@@ -106,7 +113,7 @@ fn inventory_must_list_this_host_once() {
 
 #[test]
 fn bootstrap_expect_cannot_exceed_inventory() {
-    check(
+    assert_problems(
         "cluster.bootstrap_expect = 3",
         "20.toml: cluster.bootstrap_expect: must be 1 to 2: a cluster cannot form with more hosts than inventory.hosts lists",
     );
@@ -114,36 +121,36 @@ fn bootstrap_expect_cannot_exceed_inventory() {
 
 #[test]
 fn timers_are_checked_against_each_other() {
-    check("timers.heartbeat = \"500ms\"", "");
-    check("timers.election_min = \"500ms\"", "");
-    check(
+    assert_problems("timers.heartbeat = \"500ms\"", "");
+    assert_problems("timers.election_min = \"500ms\"", "");
+    assert_problems(
         "timers.heartbeat = \"501ms\"",
         "20.toml: timers.heartbeat: election_min (1s) must be at least twice heartbeat (501ms)",
     );
     // Raft counts in whole milliseconds.
-    check(
+    assert_problems(
         "timers.election_max = \"1s 500us\"",
         "20.toml: timers.election_max: election_max (1s 500us) must be above election_min (1s)",
     );
-    check(
+    assert_problems(
         "timers.election_min = \"2s\"",
         "20.toml: timers.election_min: election_max (2s) must be above election_min (2s)",
     );
-    check(
+    assert_problems(
         "timers = { election_min = \"3s\", election_max = \"1s\", heartbeat = \"2s\" }",
         "20.toml: timers.election_min: election_min (3s) must be at least twice heartbeat (2s)
          20.toml: timers.election_max: election_max (1s) must be above election_min (3s)",
     );
-    check(
+    assert_problems(
         "timers.silent_after = \"2s\"",
         "20.toml: timers.silent_after: silent_after (2s) must be more than twice sighting (1s)",
     );
-    check("timers.silent_after = \"2001ms\"", "");
+    assert_problems("timers.silent_after = \"2001ms\"", "");
 }
 
 #[test]
 fn duplicate_ports_are_rejected() {
-    check(
+    assert_problems(
         "[service.job]\nport = 8080\n[service.other]\nport = 7400\n[service.else]\nport = 7400\naddress = \"127.0.0.7\"",
         "20.toml: service.other.port: 7400 is already used by service.else.port
          20.toml: service.other.port: 7400 is already used by agent.listen
@@ -153,8 +160,8 @@ fn duplicate_ports_are_rejected() {
 
 #[test]
 fn instance_ports_must_not_collide() {
-    check("service.web.instances = 3\n[service.job]\nport = 8083\n", "");
-    check(
+    assert_problems("service.web.instances = 3\n[service.job]\nport = 8083\n", "");
+    assert_problems(
         r#"
         agent.listen = "127.0.0.1:8091"
         inventory.hosts = [{ host = "h1", address = "127.0.0.1:8091" }]
@@ -180,7 +187,7 @@ fn instance_ports_must_not_collide() {
         20.toml: service.most.instances: the last of 37 instances would need port 65536, but the maximum is 65535
         "#,
     );
-    check(
+    assert_problems(
         "service.job.port = 7399\nservice.job.instances = 2\nservice.last.port = 8079\nservice.last.instances = 2\nservice.web.balancer.port = 9",
         "20.toml: service.job.instances: instance 1 would listen on port 7400, which is already used by agent.listen
          10.toml: service.web.port: 8080 is already used by service.last.port",
@@ -189,18 +196,18 @@ fn instance_ports_must_not_collide() {
 
 #[test]
 fn dependencies_must_be_local_and_acyclic() {
-    let more = "service.web.after = [\"db\", \"cache\"]\nservice.web.after_limit = \"5s\"\n\
+    let extra = "service.web.after = [\"db\", \"cache\"]\nservice.web.after_limit = \"5s\"\n\
                 [service.db]\nport = 1\nafter = [\"cache\"]\n[service.cache]\nport = 2\n";
-    let settings = read(&[("10.toml", EXAMPLE), ("20.toml", more)]).expect("acyclic dependencies");
+    let settings = read(&[("10.toml", EXAMPLE), ("20.toml", extra)]).expect("acyclic dependencies");
     let service = |name: &str| &settings.services[&name.parse().unwrap()];
     assert_eq!(service("web").after, ["cache", "db"].map(|name| name.parse().unwrap()).into());
     let limits = (service("web").after_limit, service("db").after_limit);
     assert_eq!(limits, (Duration::from_secs(5), Duration::from_secs(60)));
-    check(
+    assert_problems(
         "service.web.after = [\"dp\"]",
         "20.toml: service.web.after: dp is not a service on this host; there are no others",
     );
-    check(
+    assert_problems(
         r#"
         service.web.after = ["b"]
         [service.a]

@@ -31,7 +31,7 @@ const FILES: usize = 200;
 const FILE_BYTES: usize = 1_000_000;
 /// Half of each block is random, so that the release compresses to about half its size.
 const BLOCK_BYTES: usize = 1_000;
-/// The highest acceptable time ratio.
+/// The highest acceptable ratio of an agent's time to that of `curl | tar`.
 const TARGET: f64 = 1.2;
 
 pub(crate) async fn measure(run: &Run) -> Result<Section> {
@@ -48,34 +48,36 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
     let dir = tempfile::Builder::new().prefix("deployinator-bench-").tempdir_in(&run.dir);
     let dir = dir.with_context(|| format!("create a directory in {}", run.dir.display()))?;
     let archive = pack(&write_release(dir.path(), files)?, dir.path())?;
-    let packed = fs::metadata(&archive).context("read the archive's size")?.len() / 1_000_000;
+    let archive_mb = fs::metadata(&archive).context("read the archive's size")?.len() / 1_000_000;
     let address = serve(&archive, 2 * rounds)?;
-    let mut bare = Samples::default();
-    let mut flushed = Samples::default();
-    let mut ours = Samples::default();
+    let mut curl_times = Samples::default();
+    let mut synced_times = Samples::default();
+    let mut agent_times = Samples::default();
     let mut ratios = Vec::new();
     for round in 0..rounds {
-        // A new fleet, so that the release is not staged yet. One host, so that nothing is passed on.
+        // Each round uses a new fleet, so that the release is not staged yet. It has one host, so that no transfer
+        // to other hosts is measured.
         let fixture = Fixture::start(&run.dir, FleetOptions { hosts: 1, ..FleetOptions::default() }).await?;
-        let from = address.clone();
+        let url = address.clone();
         let to = dir.path().join(round.to_string());
-        let (unsynced, on_disk) = spawn_blocking(move || time_curl(&from, &to)).await.context("unpack")??;
+        let (unsynced, on_disk) = spawn_blocking(move || time_curl(&url, &to)).await.context("unpack")??;
         let took = time_agent(&fixture, &address).await?;
-        bare.push(unsynced);
-        flushed.push(on_disk);
-        ours.push(took);
+        curl_times.push(unsynced);
+        synced_times.push(on_disk);
+        agent_times.push(took);
         ratios.push(took.as_secs_f64() / unsynced.as_secs_f64());
     }
     let ratio = median(ratios);
-    let what = format!("{files} MB in an archive of {packed} MB: time / that of `curl`, `zstd` and `tar`");
-    let figure = Figure::new(what, format!("{ratio:.2}"), rounds).number(ratio, "ratio");
+    let label =
+        format!("{files} MB in an archive of {archive_mb} MB: time / that of `curl`, `zstd` and `tar`");
+    let figure = Figure::new(label, format!("{ratio:.2}"), rounds).number(ratio, "ratio");
     let mut table = Table::new("Times", ["measurement", "p50", "samples"]);
-    for (what, times) in [
-        ("`curl`, `zstd` and `tar` in a pipe", bare),
-        ("the same, then `sync`", flushed),
-        ("a host: fetched, checked, unpacked and on the disk", ours),
+    for (label, times) in [
+        ("`curl`, `zstd` and `tar` in a pipe", curl_times),
+        ("the same, then `sync`", synced_times),
+        ("a host: fetched, checked, unpacked and on the disk", agent_times),
     ] {
-        table.row([what.to_owned(), ms(times.p50()), times.len().to_string()]);
+        table.row([label.to_owned(), ms(times.p50()), times.len().to_string()]);
     }
     let mut section = run.section();
     section.figures.push(figure.target(format!("≤ {TARGET}"), ratio <= TARGET));
@@ -86,8 +88,8 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
 fn write_release(dir: &Path, files: usize) -> Result<PathBuf> {
     let programs = Programs::find()?;
     let recipe = Recipe::good("archived");
-    let runs = dir.join("migrations");
-    let root = releases::write(dir, &recipe, &programs.service, &runs).context("write a release")?;
+    let migration_log = dir.join("migrations");
+    let root = releases::write(dir, &recipe, &programs.service, &migration_log).context("write a release")?;
     let mut random = BufReader::new(File::open("/dev/urandom").context("open /dev/urandom")?);
     let mut block = [b'a'; BLOCK_BYTES];
     for number in 0..files {
@@ -121,11 +123,11 @@ fn serve(archive: &Path, times: usize) -> Result<String> {
 }
 
 /// The time of `curl | tar`, without and with a following `sync`.
-fn time_curl(from: &str, to: &Path) -> Result<(Duration, Duration)> {
+fn time_curl(url: &str, to: &Path) -> Result<(Duration, Duration)> {
     fs::create_dir(to).context("create a folder")?;
     let run = |script: &str| {
         let mut shell = Command::new("sh");
-        let status = shell.args(["-c", script, "sh", from]).arg(to).stdin(Stdio::null()).status();
+        let status = shell.args(["-c", script, "sh", url]).arg(to).stdin(Stdio::null()).status();
         let status = status.context("start a shell")?;
         ensure!(status.success(), "{script}: {status}");
         Ok(())

@@ -1,4 +1,5 @@
-//! An update and a rollback with the settings of `setup --domain`, behind Caddy, and the same by Kamal's method.
+//! Times an update and a rollback behind Caddy, with the settings that `setup --domain` writes. The baseline is a
+//! script that deploys to all hosts at once, as Kamal does.
 
 use std::{
     fs,
@@ -29,12 +30,13 @@ use crate::{
 const CHECK_PORT: u16 = 8079;
 const SITE_PORT: u16 = 8000;
 const APPLICATION: Service = Service { start: Duration::from_millis(200), stop: Duration::ZERO };
-/// Lets the old processes end, so that a rollback has to start its release.
+/// The pause before each deployment. It lets the previous release's processes exit, so that a rollback has to start
+/// them again.
 const PAUSE: Duration = Duration::from_secs(3);
 const SCRIPTS: [(&str, &str); 2] =
     [("all-at-once.sh", include_str!("deploy/all-at-once.sh")), ("ctl", include_str!("peers/ctl"))];
 
-/// In seconds.
+/// The measured durations, in seconds.
 #[derive(Default)]
 struct Times {
     updates: Vec<f64>,
@@ -54,8 +56,8 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
         let ours = with_agents(run, hosts, rounds).await?;
         let script = with_script(run, hosts, rounds).await?;
         let ratio = median(ours.updates.iter().copied()) / ideal;
-        let what = format!("update of {hosts} hosts: wall time / ideal time");
-        section.figures.push(Figure::new(what, format!("{ratio:.2}"), rounds).number(ratio, "ratio"));
+        let label = format!("update of {hosts} hosts: wall time / ideal time");
+        section.figures.push(Figure::new(label, format!("{ratio:.2}"), rounds).number(ratio, "ratio"));
         for (tool, times) in [("Deployinator", ours), ("script: no canary, no soak", script)] {
             let update = median(times.updates);
             let rollback = median(times.rollbacks);
@@ -96,10 +98,10 @@ async fn with_agents(run: &Run, hosts: usize, rounds: usize) -> Result<Times> {
     );
     let (_caddy, site) = caddy(&fixture, &checks).await?;
     let policy = v1::Policy { after_canary: v1::AfterCanary::Together.into(), ..Default::default() };
-    // The first blue-green update waits for its drain; the figures are of the later ones.
+    // Only a service's first blue-green update waits for the old release to drain, so run it before measuring.
     for name in ["first", "second"] {
         sleep(PAUSE).await;
-        fixture.roll(0, &fixture.release(name, APPLICATION)?, &policy).await?;
+        fixture.roll_out(0, &fixture.release(name, APPLICATION)?, &policy).await?;
     }
     let load = start_load(site);
     let mut times = Times::default();
@@ -139,12 +141,12 @@ async fn with_script(run: &Run, hosts: usize, rounds: usize) -> Result<Times> {
 }
 
 fn start_load(site: SocketAddr) -> Load {
-    let think = Duration::from_millis(50);
+    let think_time = Duration::from_millis(50);
     Load::start(LoadOptions {
         short_workers: 2,
         long_workers: 0,
         upload_workers: 0,
-        think,
+        think_time,
         ..LoadOptions::new(site)
     })
 }

@@ -46,20 +46,26 @@ pub(crate) fn version(program: &Path) -> String {
 impl Etcd {
     /// Starts a cluster with its files in `dir`. The first client holds the lock.
     pub(crate) async fn start(program: &Path, dir: &Path) -> Result<Self> {
-        let net = [crate::floor::rand_octet(), crate::floor::rand_octet()];
+        let net = [crate::bare_raft::rand_octet(), crate::bare_raft::rand_octet()];
         let ip = |number: u8| IpAddr::V4(Ipv4Addr::new(127, net[0], net[1], number));
-        let all: Vec<String> =
+        let initial_cluster: Vec<String> =
             (1..=MEMBERS).map(|number| format!("m{number}=http://{}:2380", ip(number))).collect();
         let mut etcd = Self { members: Vec::new(), clients: Vec::new(), holder: 0, key: Vec::new() };
         for number in 1..=MEMBERS {
-            let peers = format!("http://{}:2380", ip(number));
-            let callers = format!("http://{}:2379", ip(number));
+            let peer_url = format!("http://{}:2380", ip(number));
+            let client_url = format!("http://{}:2379", ip(number));
             let mut command = Command::new(program);
             command.args(["--name", &format!("m{number}"), "--initial-cluster-state", "new"]);
-            command.args(["--initial-cluster", &all.join(","), "--log-level", "error", "--data-dir"]);
+            command.args([
+                "--initial-cluster",
+                &initial_cluster.join(","),
+                "--log-level",
+                "error",
+                "--data-dir",
+            ]);
             command.arg(dir.join(format!("etcd-{number}")));
-            command.args(["--listen-peer-urls", &peers, "--initial-advertise-peer-urls", &peers]);
-            command.args(["--listen-client-urls", &callers, "--advertise-client-urls", &callers]);
+            command.args(["--listen-peer-urls", &peer_url, "--initial-advertise-peer-urls", &peer_url]);
+            command.args(["--listen-client-urls", &client_url, "--advertise-client-urls", &client_url]);
             command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
             etcd.members.push(command.spawn().with_context(|| format!("start {}", program.display()))?);
         }

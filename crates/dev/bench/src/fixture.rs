@@ -63,14 +63,14 @@ impl Fixture {
     pub(crate) async fn start(parent: &Path, options: FleetOptions) -> Result<Self> {
         let mut fixture =
             Self::create(parent, FleetOptions { plaintext: true, ..options }, Fleet::new).await?;
-        fixture.form().await?;
+        fixture.start_cluster().await?;
         Ok(fixture)
     }
 
     /// Like [`Self::start`], with TLS. Comparisons with other tools and traffic counts use plaintext.
     pub(crate) async fn start_with_tls(parent: &Path, options: FleetOptions) -> Result<Self> {
         let mut fixture = Self::create(parent, options, Fleet::new).await?;
-        fixture.form().await?;
+        fixture.start_cluster().await?;
         Ok(fixture)
     }
 
@@ -90,9 +90,9 @@ impl Fixture {
     }
 
     /// Starts a fleet, and waits until it has formed.
-    pub(crate) async fn form(&mut self) -> Result<()> {
+    pub(crate) async fn start_cluster(&mut self) -> Result<()> {
         self.fleet.start_all()?;
-        self.fleet.formed().await
+        self.fleet.wait_until_formed().await
     }
 
     async fn create(
@@ -136,19 +136,20 @@ impl Fixture {
     /// Writes a good release that records its timeline.
     pub(crate) fn release(&self, name: &str, service: Service) -> Result<String> {
         let start_ms = u64::try_from(service.start.as_millis())?;
-        let first = format!(
+        let prelude = format!(
             "export DEMO_TIMELINE='{}' DEMO_STOP_MS={}",
             self.timeline_file().display(),
             service.stop.as_millis()
         );
-        self.write(&Recipe { start_ms, first, ..Recipe::good(name) })
+        self.write(&Recipe { start_ms, prelude, ..Recipe::good(name) })
     }
 
     /// Writes a release from a recipe.
     pub(crate) fn write(&self, recipe: &Recipe) -> Result<String> {
         let dir = self.dir.path().join("pushed");
-        let runs = self.dir.path().join("migrations");
-        let path = releases::write(&dir, recipe, &self.programs.service, &runs).context("write a release")?;
+        let migration_log = self.dir.path().join("migrations");
+        let path = releases::write(&dir, recipe, &self.programs.service, &migration_log)
+            .context("write a release")?;
         Ok(path.display().to_string())
     }
 
@@ -183,7 +184,7 @@ impl Fixture {
     }
 
     /// Pushes a release through one agent and waits there until its rollout has completed.
-    pub(crate) async fn roll(
+    pub(crate) async fn roll_out(
         &self,
         number: usize,
         source: &str,
@@ -256,7 +257,7 @@ impl Drop for Fixture {
             let _ = self.fleet.signal(number, Signal::KILL);
         }
         for number in 0..self.fleet.agents.len() {
-            if self.fleet.agents[number].runs() {
+            if self.fleet.agents[number].is_running() {
                 // The agent may have exited already.
                 let _ = self.fleet.kill(number);
             }

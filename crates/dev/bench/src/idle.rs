@@ -66,16 +66,16 @@ struct Sample {
 pub(crate) async fn measure(run: &Run) -> Result<Section> {
     let options = FleetOptions { hosts: run.size(3, 10), ..FleetOptions::default() };
     let fixture = Fixture::start_with_tls(&run.dir, options.clone()).await?;
-    roll(&fixture).await?;
+    deploy_releases(&fixture).await?;
     let off = sample(run, &fixture).await?;
     let mut section = summarize(run, &fixture, &off);
     drop(fixture);
 
     let mut fixture = Fixture::unstarted_with_tls(&run.dir, options).await?;
     let mut receiver = monitoring::Receiver::configure(&mut fixture).await?;
-    fixture.form().await?;
+    fixture.start_cluster().await?;
     let measured = async {
-        roll(&fixture).await?;
+        deploy_releases(&fixture).await?;
         receiver.wait_for_notifications(RELEASES.len()).await?;
         sample(run, &fixture).await
     };
@@ -87,9 +87,9 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
     Ok(section)
 }
 
-async fn roll(fixture: &Fixture) -> Result<()> {
+async fn deploy_releases(fixture: &Fixture) -> Result<()> {
     for name in RELEASES {
-        fixture.roll(0, &fixture.release(name, Service::default())?, &policy(1, Duration::ZERO)).await?;
+        fixture.roll_out(0, &fixture.release(name, Service::default())?, &policy(1, Duration::ZERO)).await?;
     }
     Ok(())
 }
@@ -104,14 +104,14 @@ async fn sample(run: &Run, fixture: &Fixture) -> Result<Sample> {
         let pid = agent.pid().with_context(|| format!("the agent of {} does not run", agent.host))?;
         agents.insert(pid, roles[&agent.host]);
     }
-    let keepers = helpers(fixture, "keeper");
+    let keepers = helper_pids(fixture, "keeper");
     anyhow::ensure!(keepers.len() == hosts, "there are {} keepers on {hosts} hosts", keepers.len());
     let pids: Vec<u32> = agents.keys().chain(&keepers).copied().collect();
-    let usage = watch(&pids, interval).await?;
+    let usage = measure_usage(&pids, interval).await?;
     Ok(Sample { agents, keepers, usage, interval })
 }
 
-/// Adds the cost of monitoring.
+/// Adds figures that compare the resource usage with monitoring `off` and `on`.
 fn compare(section: &mut Section, off: &Sample, on: &Sample) {
     let mut table = Table::new(
         "Monitoring off → on, median",
@@ -161,12 +161,13 @@ fn compare(section: &mut Section, off: &Sample, on: &Sample) {
 
 fn summarize(run: &Run, fixture: &Fixture, Sample { agents, keepers, usage, interval }: &Sample) -> Section {
     let mut section = run.section();
-    let of = |pids: &[u32]| -> Vec<Usage> { pids.iter().filter_map(|pid| usage.get(pid).copied()).collect() };
-    let agent_usage = of(&agents.keys().copied().collect::<Vec<_>>());
-    let keeper_usage = of(&keepers.iter().copied().collect::<Vec<_>>());
+    let usage_of =
+        |pids: &[u32]| -> Vec<Usage> { pids.iter().filter_map(|pid| usage.get(pid).copied()).collect() };
+    let agent_usage = usage_of(&agents.keys().copied().collect::<Vec<_>>());
+    let keeper_usage = usage_of(&keepers.iter().copied().collect::<Vec<_>>());
     let highest = |usage: &[Usage], metric: fn(&Usage) -> f64| usage.iter().map(metric).fold(0.0, f64::max);
-    let mut figure = |what: &str, value: f64, unit: &'static str, limit: f64, samples: usize| {
-        let figure = Figure::new(what, format!("{value:.2} {unit}"), samples).number(value, unit);
+    let mut figure = |label: &str, value: f64, unit: &'static str, limit: f64, samples: usize| {
+        let figure = Figure::new(label, format!("{value:.2} {unit}"), samples).number(value, unit);
         section.figures.push(figure.target(format!("≤ {limit} {unit}"), value <= limit));
     };
     figure(
@@ -193,10 +194,10 @@ fn summarize(run: &Run, fixture: &Fixture, Sample { agents, keepers, usage, inte
         ["process", "resident", "anonymous memory", "CPU (one core)", "number"],
     );
     let mut row = |name: &str, usage: &[Usage]| {
-        let of = |metric: fn(&Usage) -> f64| median(usage.iter().map(metric));
-        let rss = of(|t| t.rss_mb);
-        let anonymous = of(|t| t.anonymous_mb);
-        let cpu = of(|t| t.cpu);
+        let median_of = |metric: fn(&Usage) -> f64| median(usage.iter().map(metric));
+        let rss = median_of(|t| t.rss_mb);
+        let anonymous = median_of(|t| t.anonymous_mb);
+        let cpu = median_of(|t| t.cpu);
         let number = usage.len().to_string();
         table.row([
             name.into(),
@@ -207,9 +208,10 @@ fn summarize(run: &Run, fixture: &Fixture, Sample { agents, keepers, usage, inte
         ]);
     };
     for (role, name) in ROLES {
-        let pids: Vec<u32> = agents.iter().filter(|(_, of)| **of == role).map(|(pid, _)| *pid).collect();
+        let pids: Vec<u32> =
+            agents.iter().filter(|(_, agent_role)| **agent_role == role).map(|(pid, _)| *pid).collect();
         if !pids.is_empty() {
-            row(name, &of(&pids));
+            row(name, &usage_of(&pids));
         }
     }
     row("supervisor", &keeper_usage);
@@ -224,10 +226,11 @@ fn summarize(run: &Run, fixture: &Fixture, Sample { agents, keepers, usage, inte
 
 /// The role of each agent, by host.
 async fn roles(fixture: &Fixture) -> Result<BTreeMap<String, Role>> {
-    let shown = fixture.client(0).await?.cluster_show(v1::ClusterShowRequest::default()).await?.into_inner();
-    let voters: BTreeSet<String> = shown.voters.into_iter().map(|member| member.host).collect();
+    let cluster =
+        fixture.client(0).await?.cluster_show(v1::ClusterShowRequest::default()).await?.into_inner();
+    let voters: BTreeSet<String> = cluster.voters.into_iter().map(|member| member.host).collect();
     let role = |host: &String| match () {
-        () if shown.leader.as_ref() == Some(host) => Role::Leader,
+        () if cluster.leader.as_ref() == Some(host) => Role::Leader,
         () if voters.contains(host) => Role::Voter,
         () => Role::Follower,
     };
@@ -235,7 +238,7 @@ async fn roles(fixture: &Fixture) -> Result<BTreeMap<String, Role>> {
 }
 
 /// The fixture's processes that run in this mode: `keeper` or `responder`.
-pub(crate) fn helpers(fixture: &Fixture, mode: &str) -> BTreeSet<u32> {
+pub(crate) fn helper_pids(fixture: &Fixture, mode: &str) -> BTreeSet<u32> {
     let has_mode = |pid: &u32| {
         let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         line.split(|byte| *byte == 0).nth(1) == Some(mode.as_bytes())
@@ -245,7 +248,7 @@ pub(crate) fn helpers(fixture: &Fixture, mode: &str) -> BTreeSet<u32> {
 }
 
 /// Measures the resource usage of processes over `interval`.
-pub(crate) async fn watch(pids: &[u32], interval: Duration) -> Result<BTreeMap<u32, Usage>> {
+pub(crate) async fn measure_usage(pids: &[u32], interval: Duration) -> Result<BTreeMap<u32, Usage>> {
     let times = |pids: &[u32]| pids.iter().map(|pid| cpu_time(*pid)).collect::<Result<Vec<Duration>>>();
     let before = times(pids)?;
     let began = Instant::now();

@@ -56,7 +56,7 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
     let service = Service { start: START_DELAY, ..Service::default() };
     let releases = [fixture.release("a", service)?, fixture.release("b", service)?];
     for release in &releases {
-        fixture.roll(0, release, &policy(1, Duration::ZERO)).await.context("stage both releases")?;
+        fixture.roll_out(0, release, &policy(1, Duration::ZERO)).await.context("stage both releases")?;
     }
     let mut section = run.section();
     let mut table = Table::new("Times", ["measurement", "p50", "maximum", "samples"]);
@@ -75,20 +75,24 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
             resumed.push(failover.resumed);
             pushes += 1;
         }
-        let (what, limit) = match loss {
+        let (label, limit) = match loss {
             Loss::Killed => ("killed (SIGKILL)", ELECTION_MAX * 2),
             Loss::Stopped => ("stopped (SIGTERM)", STOP_TARGET),
         };
         let figure =
-            Figure::new(format!("leader {what} → rollout resumes, maximum"), ms(resumed.max()), times);
+            Figure::new(format!("leader {label} → rollout resumes, maximum"), ms(resumed.max()), times);
         section.figures.push(
             figure
                 .number(resumed.max().as_secs_f64() * 1000.0, "ms")
                 .target(format!("≤ {}", ms(limit)), resumed.max() <= limit),
         );
         for (name, samples) in [("new leader elected", &elected), ("rollout resumes", &resumed)] {
-            let cells =
-                [format!("{what} → {name}"), ms(samples.p50()), ms(samples.max()), samples.len().to_string()];
+            let cells = [
+                format!("{label} → {name}"),
+                ms(samples.p50()),
+                ms(samples.max()),
+                samples.len().to_string(),
+            ];
             table.row(cells);
         }
     }
@@ -100,7 +104,7 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
 async fn measure_failover(fixture: &mut Fixture, release: &str, loss: Loss) -> Result<Failover> {
     let status = wait_until_steady(fixture).await?;
     let leader = status.leader.context("missing leader")?;
-    let victim = fixture.fleet.number(&leader).context("unknown leader")?;
+    let victim = fixture.fleet.index_of(&leader).context("unknown leader")?;
     let survivor = (0..HOSTS).find(|number| *number != victim).context("no surviving host")?;
     let mut client = fixture.client(survivor).await?;
     let push = fixture.push(&mut client, release, &policy(1, Duration::ZERO)).await?;

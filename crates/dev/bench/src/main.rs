@@ -4,16 +4,16 @@
 //! machines, and over time on a shared one, so figures are ratios where possible. The service's own time comes from
 //! the service and the balancer, because an agent's events include the agent's delays.
 //!
-//! Out of scope: instrumenting the agent, which would ship counters only for benchmarks. They use its API, logs,
-//! signals and process statistics.
+//! Out of scope: instrumenting the agent, which would ship counters that only benchmarks need. The benchmarks use the
+//! agent's API, logs, signals and process statistics instead.
 
 mod agentlog;
 mod archive;
+mod bare_raft;
 mod beside;
 mod deploy;
 mod etcd;
 mod fixture;
-mod floor;
 mod handoff;
 mod idle;
 mod leader;
@@ -77,7 +77,7 @@ struct Arguments {
 enum Role {
     /// A bare Raft node, as a baseline.
     #[command(hide = true)]
-    Node(floor::node::Options),
+    Node(bare_raft::node::Options),
     /// A web server, as a process that can run in another network namespace.
     #[command(hide = true)]
     Origin(origin::Options),
@@ -219,15 +219,16 @@ impl Run {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     match &arguments.role {
-        Some(Role::Node(options)) => floor::node::run(options),
+        Some(Role::Node(options)) => bare_raft::node::run(options),
         Some(Role::Origin(options)) => origin::run(options),
         None => run::with_cleanup("bench", EXIT_FAILED, async { bench(arguments).await.map(|()| 0) }),
     }
 }
 
 async fn bench(arguments: Arguments) -> Result<()> {
-    let command =
-        std::env::args().skip(1).fold("cargo xtask bench".to_owned(), |line, word| format!("{line} {word}"));
+    let command = std::env::args()
+        .skip(1)
+        .fold("cargo xtask bench".to_owned(), |line, argument| format!("{line} {argument}"));
     let machine = Machine::detect(&arguments.dir);
     let mut report = Report { command, version: report::version(), machine, sections: Vec::new() };
     if arguments.write {

@@ -20,7 +20,7 @@ use crate::{
     stats::{Samples, median, ms},
 };
 
-/// How long a host stays in service before its slot passes on.
+/// How long an updated host must be in service before the next host gets its slot.
 const SOAK: Duration = Duration::from_millis(190);
 /// The service's startup and shutdown delays.
 const SERVICE: Service = Service { start: Duration::from_millis(150), stop: Duration::from_millis(50) };
@@ -35,10 +35,11 @@ struct Case {
 }
 
 pub(crate) async fn measure(run: &Run) -> Result<Section> {
-    let one = Case { hosts: run.size(3, 10), slots: 1, times: run.size(1, 3) };
-    let five = Case { hosts: run.size(4, 30), slots: u32::try_from(run.size(2, 5))?, times: run.size(1, 3) };
+    let serial = Case { hosts: run.size(3, 10), slots: 1, times: run.size(1, 3) };
+    let parallel =
+        Case { hosts: run.size(4, 30), slots: u32::try_from(run.size(2, 5))?, times: run.size(1, 3) };
     let mut section = run.section();
-    for case in [one, five] {
+    for case in [serial, parallel] {
         measure_case(&run.dir, &case, &mut section).await?;
     }
     section.notes.push(
@@ -53,7 +54,7 @@ async fn measure_case(dir: &Path, case: &Case, section: &mut Section) -> Result<
     let Case { hosts, slots, times } = *case;
     let fixture = Fixture::start(dir, FleetOptions { hosts, ..FleetOptions::default() }).await?;
     let policy = policy(slots, SOAK);
-    fixture.roll(0, &fixture.release("r0", SERVICE)?, &policy).await?;
+    fixture.roll_out(0, &fixture.release("r0", SERVICE)?, &policy).await?;
     let load = Load::start(LoadOptions {
         short_workers: 0,
         long_workers: hosts * 2 - 2,
@@ -64,9 +65,9 @@ async fn measure_case(dir: &Path, case: &Case, section: &mut Section) -> Result<
     let mut breakdowns = Vec::new();
     for number in 1..=times {
         let release = fixture.release(&format!("r{number}"), SERVICE)?;
-        let rolled = fixture.roll(0, &release, &policy).await?;
+        let rollout = fixture.roll_out(0, &release, &policy).await?;
         let breakdown =
-            Breakdown::of(&rolled, &fixture.timeline()?, &fixture.target_changes(), slots as usize, SOAK)?;
+            Breakdown::of(&rollout, &fixture.timeline()?, &fixture.target_changes(), slots as usize, SOAK)?;
         eprintln!(
             "  {hosts} hosts, {slots} at once: {} of {} ideal",
             ms(breakdown.wall),
@@ -76,13 +77,13 @@ async fn measure_case(dir: &Path, case: &Case, section: &mut Section) -> Result<
     }
     let totals = load.stop().await;
     anyhow::ensure!(totals.failed == 0, "{} requests failed: {:?}", totals.failed, totals.reasons);
-    let what = if slots == 1 { "one at a time".to_owned() } else { format!("{slots} at once") };
+    let pace = if slots == 1 { "one at a time".to_owned() } else { format!("{slots} at once") };
     let ratio = median(breakdowns.iter().map(Breakdown::ratio));
     let service_time: Samples =
         breakdowns.iter().flat_map(|breakdown| breakdown.service_time.iter().copied()).collect();
     section.figures.push(
         Figure::new(
-            format!("rollout over {hosts} hosts, {what}: wall time / ideal time"),
+            format!("rollout over {hosts} hosts, {pace}: wall time / ideal time"),
             format!("{ratio:.3}"),
             times,
         )
@@ -92,7 +93,7 @@ async fn measure_case(dir: &Path, case: &Case, section: &mut Section) -> Result<
     let ideal = median(breakdowns.iter().map(|breakdown| breakdown.ideal.as_secs_f64()));
     section.figures.push(
         Figure::new(
-            format!("{hosts} hosts, {what}: wall time; ideal"),
+            format!("{hosts} hosts, {pace}: wall time; ideal"),
             format!("{wall:.2} s; {ideal:.2} s"),
             times,
         )
@@ -101,13 +102,13 @@ async fn measure_case(dir: &Path, case: &Case, section: &mut Section) -> Result<
     let mean = service_time.sum() / u32::try_from(service_time.len().max(1))?;
     section.figures.push(
         Figure::new(
-            format!("{hosts} hosts, {what}: the service's own time per host"),
+            format!("{hosts} hosts, {pace}: the service's own time per host"),
             ms(mean),
             service_time.len(),
         )
         .number(mean.as_secs_f64() * 1000.0, "ms"),
     );
-    section.tables.push(gaps(&format!("Overhead, {hosts} hosts, {what}"), &breakdowns));
+    section.tables.push(gaps(&format!("Overhead, {hosts} hosts, {pace}"), &breakdowns));
     Ok(())
 }
 

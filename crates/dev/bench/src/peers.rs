@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context, Result, ensure};
 use demo::{
     load::{Load, LoadOptions},
-    releases::{Bad, Recipe},
+    releases::{Defect, Recipe},
     timeline::Moment,
 };
 use rustix::process::{Pid, Signal, kill_process_group};
@@ -30,7 +30,7 @@ const SOAK: Duration = Duration::from_secs(1);
 pub(crate) async fn measure(run: &Run) -> Result<Section> {
     let mut section = run.section();
     let mut tools = vec![Tool::Deployinator, Tool::Script];
-    match tool::ansible().filter(|_| !run.quick) {
+    match tool::ansible_version().filter(|_| !run.quick) {
         Some(version) => {
             section.notes.push(format!("Ansible is `{version}`, with a local connection. It polls once a second, and makes all ten attempts even if the release has exited."));
             tools.push(Tool::Ansible);
@@ -39,7 +39,7 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
     }
     let mut peers = Vec::new();
     for tool in tools {
-        peers.push((Peer::serving(run, tool, run.size(2, 5)).await?, Vec::new(), 0));
+        peers.push((Peer::start(run, tool, run.size(2, 5)).await?, Vec::new(), 0));
     }
     for round in 0..run.size(1, 3) {
         for (peer, ratios, failed) in &mut peers {
@@ -65,12 +65,12 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
         eprintln!("  {tool:?}: a bad release, then killed");
         let load = load(&peer);
         let rollback = measure_rollback(&peer).await?;
-        let out = measure_kill(&mut peer).await?;
+        let hosts_out = measure_kill(&mut peer).await?;
         let failed = failed + load.stop().await.failed;
         table.row([
             format!("{tool:?}"),
             format!("{:.1} s", rollback.as_secs_f64()),
-            out.to_string(),
+            hosts_out.to_string(),
             failed.to_string(),
         ]);
     }
@@ -95,17 +95,21 @@ async fn measure_rollout(peer: &Peer, name: &str) -> Result<f64> {
     let release = peer.fixture.release(name, SERVICE)?;
     let pushed = SystemTime::now();
     let output = peer.command(&release).output().await?;
-    let rolled = CompletedRollout { pushed, ended: SystemTime::now(), id: 0 };
+    let rollout = CompletedRollout { pushed, ended: SystemTime::now(), id: 0 };
     ensure!(output.status.success(), "{:?} failed: {output:?}", peer.tool);
-    Ok(Breakdown::of(&rolled, &peer.fixture.timeline()?, &peer.fixture.target_changes(), 1, SOAK)?.ratio())
+    Ok(Breakdown::of(&rollout, &peer.fixture.timeline()?, &peer.fixture.target_changes(), 1, SOAK)?.ratio())
 }
 
 /// The time that the tool takes to detect a bad release and roll it back.
 async fn measure_rollback(peer: &Peer) -> Result<Duration> {
-    let release = peer.fixture.write(&Recipe { bad: Some(Bad::Exit), ..Recipe::good("bad") })?;
+    let release = peer.fixture.write(&Recipe { bad: Some(Defect::Exit), ..Recipe::good("bad") })?;
     let began = Instant::now();
     let output = peer.command(&release).output().await?;
-    ensure!(!output.status.success() && peer.out() == 0, "{:?} did not roll back: {output:?}", peer.tool);
+    ensure!(
+        !output.status.success() && peer.hosts_out() == 0,
+        "{:?} did not roll back: {output:?}",
+        peer.tool
+    );
     Ok(began.elapsed())
 }
 
@@ -129,10 +133,10 @@ async fn measure_kill(peer: &mut Peer) -> Result<usize> {
     if peer.tool == Tool::Deployinator {
         // Agents do the work, so kill this host's agent too. Then restart it, as systemd would.
         let fleet = &mut peer.fixture.fleet;
-        let number = fleet.number(&host).context("unknown host in the timeline")?;
+        let number = fleet.index_of(&host).context("unknown host in the timeline")?;
         fleet.kill(number)?;
         sleep(Duration::from_secs(1)).await;
         fleet.start(number)?;
     }
-    Ok(peer.out_after(peer.recovery_timeout).await)
+    Ok(peer.hosts_out_after(peer.recovery_timeout).await)
 }

@@ -20,7 +20,7 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
     let policy = policy(1, Duration::ZERO);
     let releases = [fixture.release("a", Service::default())?, fixture.release("b", Service::default())?];
     for release in &releases {
-        fixture.roll(0, release, &policy).await.context("stage both releases")?;
+        fixture.roll_out(0, release, &policy).await.context("stage both releases")?;
     }
     let mut samples = Samples::default();
     let mut clients = Vec::new();

@@ -26,8 +26,8 @@ pub(crate) struct Figure {
 }
 
 impl Figure {
-    pub(crate) fn new(what: impl Into<String>, value: impl Into<String>, samples: usize) -> Self {
-        let what = what.into();
+    pub(crate) fn new(label: impl Into<String>, value: impl Into<String>, samples: usize) -> Self {
+        let what = label.into();
         let value = value.into();
         Self { what, value, target: None, met: None, number: 0.0, unit: "", samples }
     }
@@ -125,8 +125,8 @@ impl Machine {
 fn file_system(dir: &Path) -> Option<String> {
     let mounts = fs::read_to_string("/proc/self/mounts").ok()?;
     let mounts = mounts.lines().filter_map(|line| {
-        let mut words = line.split(' ');
-        Some((words.next()?, words.next()?, words.next()?))
+        let mut fields = line.split(' ');
+        Some((fields.next()?, fields.next()?, fields.next()?))
     });
     let above = mounts.filter(|(_, point, _)| dir.starts_with(point));
     let (device, _, kind) = above.max_by_key(|(_, point, _)| point.len())?;
@@ -200,7 +200,7 @@ impl Report {
     }
 }
 
-/// The section of this part in the page.
+/// The Markdown that `page` already has for the benchmark `part`, if any.
 fn existing_section(page: &str, part: Part) -> Option<String> {
     let measured = page.split_once(BEGIN)?.1.split_once(END)?.0;
     let has_title =
@@ -257,9 +257,9 @@ impl Section {
 mod tests {
     use super::*;
 
-    fn report(part: Part, what: &str) -> Report {
+    fn report(part: Part, label: &str) -> Report {
         let machine = Machine::detect(Path::new("/"));
-        let figures = vec![Figure::new(what, "1", 1)];
+        let figures = vec![Figure::new(label, "1", 1)];
         let tables = Vec::new();
         let notes = Vec::new();
         let section = Section { part, figures, tables, notes, load: [0.0; 2], took_s: 1.0 };
@@ -281,14 +281,14 @@ mod tests {
     #[test]
     fn only_the_terminal_shows_diagnostic_tables() {
         let page = format!("{BEGIN}\n{END}\n");
-        for (part, stays) in [(Part::Overhead, false), (Part::Leader, false), (Part::Handoff, true)] {
+        for (part, is_published) in [(Part::Overhead, false), (Part::Leader, false), (Part::Handoff, true)] {
             let mut report = report(part, "one figure");
             report.sections[0].tables.push(Table::new("Times", ["measurement", "p50"]));
             report.sections[0].notes.push("A note.".into());
             let has = |text: &str| (text.contains("Times"), text.contains("A note."));
             let updated_page = report.updated_page(&page).unwrap();
             assert!(updated_page.contains("one figure"), "{updated_page}");
-            assert_eq!(has(&updated_page), (stays, stays), "{updated_page}");
+            assert_eq!(has(&updated_page), (is_published, is_published), "{updated_page}");
             assert_eq!(has(&report.page()), (true, true));
         }
     }

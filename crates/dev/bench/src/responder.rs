@@ -34,13 +34,13 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
     let _checks =
         JoinSet::from_iter([check(SocketAddr::new(fixture.fleet.agents[0].address.ip(), CHECK_PORT))]);
     for name in ["a", "b"] {
-        fixture.roll(0, &fixture.release(name, Service::default())?, &policy(1, Duration::ZERO)).await?;
+        fixture.roll_out(0, &fixture.release(name, Service::default())?, &policy(1, Duration::ZERO)).await?;
     }
-    let pid = |mode| idle::helpers(&fixture, mode).pop_first().with_context(|| format!("no {mode} runs"));
+    let pid = |mode| idle::helper_pids(&fixture, mode).pop_first().with_context(|| format!("no {mode} runs"));
     let responder = pid("responder")?;
     let keeper = pid("keeper")?;
     let seconds = run.size(1, 20) as u64;
-    let usage = idle::watch(&[responder, keeper], Duration::from_secs(seconds)).await?;
+    let usage = idle::measure_usage(&[responder, keeper], Duration::from_secs(seconds)).await?;
     let responder = usage[&responder];
     let keeper = usage[&keeper];
 
@@ -71,7 +71,7 @@ async fn check(address: SocketAddr) {
     let mut ticks = tokio::time::interval(INTERVAL);
     loop {
         ticks.tick().await;
-        // A check that fails shows as a rollout that does not complete.
+        // Errors are ignored here: if the checks keep failing, the rollout does not complete, and that is reported.
         if let Ok(mut stream) = TcpStream::connect(address).await {
             let _ = stream.write_all(b"GET / HTTP/1.0\r\n\r\n").await;
             let _ = stream.read_to_end(&mut Vec::new()).await;

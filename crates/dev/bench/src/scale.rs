@@ -28,11 +28,12 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
         format!("[timers]\nsighting = \"{}s\"\nsilent_after = \"{}s\"\n", run.sighting_s, 5 * run.sighting_s);
     let options = FleetOptions { hosts: VOTERS, unprobed: true, agent, extra, ..FleetOptions::default() };
     let mut fixture = Fixture::unstarted(&run.dir, options).await?;
-    // Real voters have their own machines. With a thousandth of this one each, they would lose their quorum.
+    // In production, each voter has its own machine. Here they compete for the CPU with up to a thousand agents, and
+    // would lose their quorum without real-time priority.
     if !run.quick && can_use_realtime() {
         fixture.fleet.agents.iter_mut().for_each(|voter| voter.wrapper = REALTIME.map(String::from).into());
     }
-    fixture.form().await?;
+    fixture.start_cluster().await?;
     for count in VOTERS + 1..=hosts {
         let number = fixture.fleet.add_with_inventory(&Vec::from_iter(0..VOTERS))?;
         if !run.quick {
@@ -40,29 +41,31 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
         }
         fixture.fleet.start(number)?;
         if count % BATCH == 0 || count == hosts {
-            fixture.fleet.formed().await?;
+            fixture.fleet.wait_until_formed().await?;
             eprintln!("  {count} of {hosts} agents have enrolled");
         }
     }
     let slots = u32::try_from(run.size(hosts, hosts / 10))?;
     let mut took = Duration::ZERO;
-    // Hosts that have never served take no slot, so the second rollout is the one that counts.
+    // Only the second rollout is measured. The first ignores the slot limit, because no host is serving yet.
     for name in ["a", "b"] {
-        let recipe = Recipe { first: "exec sleep 100000".into(), migrates: false, ..Recipe::good(name) };
-        took =
-            fixture.roll(0, &fixture.write(&recipe)?, &policy(slots, Duration::from_secs(1))).await?.took();
+        let recipe = Recipe { prelude: "exec sleep 100000".into(), migrates: false, ..Recipe::good(name) };
+        took = fixture
+            .roll_out(0, &fixture.write(&recipe)?, &policy(slots, Duration::from_secs(1)))
+            .await?
+            .took();
         eprintln!("  release {name} took {} s", took.as_secs());
     }
-    let leader = fixture.fleet.status().await?.leader.and_then(|leader| fixture.fleet.number(&leader));
+    let leader = fixture.fleet.status().await?.leader.and_then(|leader| fixture.fleet.index_of(&leader));
     let pid = leader.and_then(|leader| fixture.fleet.agents[leader].pid()).context("find the leader")?;
     let idle_time = Duration::from_millis(if run.quick { 100 } else { 10_000 });
     tokio::time::sleep(idle_time).await;
-    let first = fixture.fleet.agents[..VOTERS].iter().filter_map(|agent| agent.pid());
-    let usage = idle::watch(&Vec::from_iter(first.chain([pid])), idle_time).await?;
+    let voter_pids = fixture.fleet.agents[..VOTERS].iter().filter_map(|agent| agent.pid());
+    let usage = idle::measure_usage(&Vec::from_iter(voter_pids.chain([pid])), idle_time).await?;
     let idle::Usage { rss_mb, cpu, .. } = usage[&pid];
     let max_mb = usage.values().map(|usage| usage.rss_mb).fold(0.0, f64::max);
-    let figure = |what: String, value: f64, unit| {
-        Figure::new(what, format!("{value:.0} {unit}"), 1).number(value, unit)
+    let figure = |label: String, value: f64, unit| {
+        Figure::new(label, format!("{value:.0} {unit}"), 1).number(value, unit)
     };
     let memory = figure(format!("idle leader of {hosts}, resident memory"), rss_mb, "MB");
     let mut section = run.section();

@@ -32,7 +32,7 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
     Ok(section)
 }
 
-/// If a requirement is missing, says so in the section.
+/// Whether this machine meets the requirements. If not, adds a note with the reason to `section`.
 async fn can_measure(section: &mut Section) -> bool {
     let Err(error) = check_requirements().await else { return true };
     let tools = TOOLS.join(", ");
@@ -46,7 +46,7 @@ async fn check_requirements() -> Result<()> {
     for tool in TOOLS {
         Command::new(tool).arg("-V").output().with_context(|| format!("run {tool}"))?;
     }
-    // Root in a container may still lack the capabilities, so the user id is not enough.
+    // Try to create a network instead of checking the user id: root in a container may lack the capabilities.
     Network::new(0).await?.limit(speed::LINK_MBIT).await
 }
 

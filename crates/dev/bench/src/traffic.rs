@@ -22,11 +22,12 @@ use crate::{
 
 /// Delay before sampling, so that work after a rollout has finished.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
-/// The highest acceptable growth of per-host traffic when the fleet triples. More is worse than O(hosts).
+/// The highest acceptable factor by which per-host traffic grows when the fleet triples. A higher factor means that
+/// the total traffic grows faster than the number of hosts.
 const TARGET: f64 = 1.25;
 
 /// The traffic at one fleet size.
-struct Measured {
+struct Measurement {
     hosts: usize,
     /// Per host and second, while idle.
     idle_bytes: f64,
@@ -40,17 +41,17 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
     let sizes: &[usize] = if run.quick { &[3] } else { &[3, 10, 30] };
     let mut all = Vec::new();
     for hosts in sizes {
-        let measured = measure_fleet(run, &run.dir, *hosts).await?;
-        eprintln!("  {hosts} hosts: {:.0} bytes per host and rollout", measured.rollout_bytes);
-        all.push(measured);
+        let measurement = measure_fleet(run, &run.dir, *hosts).await?;
+        eprintln!("  {hosts} hosts: {:.0} bytes per host and rollout", measurement.rollout_bytes);
+        all.push(measurement);
     }
     let mut section = run.section();
     let mut table = Table::new(
         "Traffic per fleet size",
         ["hosts", "per host and rollout", "messages", "per host and second when idle", "messages"],
     );
-    for measured in &all {
-        let Measured { hosts, idle_bytes, idle_messages, rollout_bytes, rollout_messages } = measured;
+    for measurement in &all {
+        let Measurement { hosts, idle_bytes, idle_messages, rollout_bytes, rollout_messages } = measurement;
         table.row([
             hosts.to_string(),
             format!("{:.1} kB", rollout_bytes / 1e3),
@@ -66,9 +67,9 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
             ("bytes per host and rollout", large.rollout_bytes / small.rollout_bytes),
             ("messages per host and rollout", large.rollout_messages / small.rollout_messages),
         ];
-        for (what, ratio) in ratios {
-            let what = format!("{what}, {} hosts / {} hosts", large.hosts, small.hosts);
-            let figure = Figure::new(what, format!("{ratio:.2}"), ROLLOUTS).number(ratio, "ratio");
+        for (label, ratio) in ratios {
+            let label = format!("{label}, {} hosts / {} hosts", large.hosts, small.hosts);
+            let figure = Figure::new(label, format!("{ratio:.2}"), ROLLOUTS).number(ratio, "ratio");
             // Going from 3 to 5 voters doubles log replication, so only fleets with 5 voters are comparable.
             let comparable = small.hosts >= 5;
             section.figures.push(if comparable {
@@ -79,8 +80,8 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
         }
     }
     if let Some(last) = all.last() {
-        let what = format!("bytes per host and rollout, {} hosts", last.hosts);
-        let figure = Figure::new(what, format!("{:.1} kB", last.rollout_bytes / 1e3), ROLLOUTS);
+        let label = format!("bytes per host and rollout, {} hosts", last.hosts);
+        let figure = Figure::new(label, format!("{:.1} kB", last.rollout_bytes / 1e3), ROLLOUTS);
         section.figures.push(figure.number(last.rollout_bytes, "bytes"));
     }
     Ok(section)
@@ -89,17 +90,17 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
 /// The number of rollouts to average over.
 const ROLLOUTS: usize = 4;
 
-async fn measure_fleet(run: &Run, dir: &Path, hosts: usize) -> Result<Measured> {
+async fn measure_fleet(run: &Run, dir: &Path, hosts: usize) -> Result<Measurement> {
     let mut fixture = Fixture::proxied(dir, FleetOptions { hosts, ..FleetOptions::default() }).await?;
     let meter = Meter::default();
     for agent in &fixture.fleet.agents {
-        meter.watch(agent.advertised, agent.address).await?;
+        meter.start_proxy(agent.advertised, agent.address).await?;
     }
-    fixture.form().await?;
+    fixture.start_cluster().await?;
     let policy = policy(1, Duration::ZERO);
     let releases = [fixture.release("a", Service::default())?, fixture.release("b", Service::default())?];
     for release in &releases {
-        fixture.roll(0, release, &policy).await?;
+        fixture.roll_out(0, release, &policy).await?;
     }
     let (settle_factor, interval) = if run.quick { (0, 500) } else { (1, 10_000) };
     sleep(SETTLE_TIME * settle_factor).await;
@@ -110,7 +111,7 @@ async fn measure_fleet(run: &Run, dir: &Path, hosts: usize) -> Result<Measured> 
     let before = meter.count();
     let began = Instant::now();
     for number in 0..ROLLOUTS {
-        fixture.roll(0, &releases[number % 2], &policy).await?;
+        fixture.roll_out(0, &releases[number % 2], &policy).await?;
     }
     let total = meter.count().since(before);
     let seconds = began.elapsed().as_secs_f64();
@@ -118,7 +119,7 @@ async fn measure_fleet(run: &Run, dir: &Path, hosts: usize) -> Result<Measured> 
     let rollouts = f64::from(u32::try_from(ROLLOUTS)?);
     let per_rollout = |all: f64, idle_rate: f64| (all - idle_rate * seconds) / rollouts / hosts_f;
     let Count { bytes, messages } = total;
-    Ok(Measured {
+    Ok(Measurement {
         hosts,
         idle_bytes: idle.bytes / hosts_f,
         idle_messages: idle.messages / hosts_f,

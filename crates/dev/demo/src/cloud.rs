@@ -21,7 +21,7 @@ pub struct Cloud {
     /// The control API, which launches instances and injects faults.
     pub control: Control,
     /// The address of the load balancer's listener.
-    pub front: SocketAddr,
+    pub listener_address: SocketAddr,
     /// The target group of the service.
     pub group: GroupView,
     server: Server,
@@ -37,16 +37,16 @@ pub struct Account {
 }
 
 /// Removes the user's `AWS_*` variables from a command's environment, so that it uses only the fake account.
-pub fn without_own_account(command: &mut Command) {
-    let known = std::env::vars_os().map(|(name, _)| name);
-    for name in known.filter(|name| name.as_encoded_bytes().starts_with(b"AWS_")) {
+pub fn clear_aws_env(command: &mut Command) {
+    let names = std::env::vars_os().map(|(name, _)| name);
+    for name in names.filter(|name| name.as_encoded_bytes().starts_with(b"AWS_")) {
         command.env_remove(name);
     }
 }
 
 /// Target group options with a short deregistration delay, for tests.
 #[must_use]
-pub fn quick() -> GroupOptions {
+pub fn fast_group_options() -> GroupOptions {
     GroupOptions {
         target_type: TargetType::Instance,
         port: SERVICE_PORT,
@@ -66,8 +66,9 @@ impl Cloud {
         let balancer = NewBalancer { name: "front".to_owned(), ..NewBalancer::default() };
         control.make_balancer(&balancer).await.context("create a load balancer")?;
         let listener = NewListener { address: ([127, 0, 0, 1], 0).into(), group: SERVICE.to_owned() };
-        let front = control.listen(&balancer.name, &listener).await.context("create a listener")?.address;
-        Ok(Self { control, front, group, server })
+        let listener_address =
+            control.listen(&balancer.name, &listener).await.context("create a listener")?.address;
+        Ok(Self { control, listener_address, group, server })
     }
 
     #[must_use]
@@ -120,13 +121,13 @@ impl Account {
     /// Environment variables that direct all AWS calls of the agent at `host` to this account.
     pub(crate) fn environment(&self, host: SocketAddr) -> Vec<(String, String)> {
         let metadata = format!("http://{}", SocketAddr::new(host.ip(), METADATA_PORT));
-        let own = [
+        let variables = [
             ("AWS_ENDPOINT_URL", self.api.as_str()),
             ("AWS_EC2_METADATA_SERVICE_ENDPOINT", &metadata),
             // The user may have real credentials in these files.
             ("AWS_CONFIG_FILE", "/dev/null"),
             ("AWS_SHARED_CREDENTIALS_FILE", "/dev/null"),
         ];
-        own.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec()
+        variables.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec()
     }
 }

@@ -10,12 +10,13 @@ use std::{
 
 use anyhow::anyhow;
 
-/// The error for a timed-out wait. `what` describes the awaited condition.
-pub fn missed_deadline(what: impl Display) -> anyhow::Error {
-    anyhow!("deadline has elapsed").context(what.to_string())
+/// The error for a wait that timed out before `condition` was met.
+pub fn missed_deadline(condition: impl Display) -> anyhow::Error {
+    anyhow!("deadline has elapsed").context(condition.to_string())
 }
 
-/// Reports a failure that the test may not have asserted yet, so that a later timeout is not retried.
+/// Prints a marker that stops the runner from retrying this test. Use it for a real failure that the test has not
+/// asserted yet: if the test then times out, a retry would hide that failure.
 pub fn forbid_retry(why: impl Display) {
     eprintln!("no retry: {why}");
 }

@@ -49,7 +49,7 @@ pub struct FleetOptions {
     pub hosts: usize,
     /// The hosts get the addresses after this one. The default is a random loopback address.
     pub base_address: Option<Ipv4Addr>,
-    /// The URL of the balancer's admin API. `None` makes the service headless.
+    /// The URL of the balancer's admin API. With `None`, the service has no load balancer.
     pub balancer: Option<String>,
     /// The fake AWS account for an EC2 inventory. `None` selects a static inventory.
     pub account: Option<Account>,
@@ -79,7 +79,8 @@ pub struct Fleet {
     port: u16,
 }
 
-/// Draws the second and third byte of a fleet's addresses. No other fleet gets them while the socket is open.
+/// Picks random values for X and Y in a fleet's addresses, `127.X.Y.*`. The returned abstract socket acts as a lock:
+/// no other fleet gets the same values while it is open.
 fn reserve_net() -> io::Result<([u8; 2], UnixDatagram)> {
     loop {
         let bytes = [rand::random_range(1..=250), rand::random_range(0..=250)];
@@ -143,7 +144,7 @@ impl Fleet {
 
     /// Writes the configuration of host `number`, with `listed` as its inventory.
     fn configure(&self, number: usize, listed: &[usize]) -> Result<Agent> {
-        let expected = self.options.hosts.min(listed.len());
+        let bootstrap_expect = self.options.hosts.min(listed.len());
         let [second, third] = self.net;
         let address = |number: usize| {
             let first = self.options.base_address.unwrap_or(Ipv4Addr::new(127, second, third, 10)).to_bits();
@@ -164,7 +165,7 @@ impl Fleet {
         }
         fs::write(
             &config,
-            configuration::text(&state, &tls, &host, advertised, &hosts, expected, &self.options),
+            configuration::render(&state, &tls, &host, advertised, &hosts, bootstrap_expect, &self.options),
         )
         .with_context(|| format!("write {}", config.display()))?;
         let log = self.dir.join(format!("{host}.log"));
@@ -211,13 +212,13 @@ impl Fleet {
         let log =
             File::options().create(true).append(true).open(&agent.log).context("open the agent's log")?;
         let program = agent.program.as_ref().unwrap_or(&self.programs.agent);
-        let mut words = agent.wrapper.iter().map(OsStr::new).chain([program.as_os_str()]);
-        let mut command = Command::new(words.next().context("missing program to run")?);
-        cloud::without_own_account(&mut command);
+        let mut argv = agent.wrapper.iter().map(OsStr::new).chain([program.as_os_str()]);
+        let mut command = Command::new(argv.next().context("missing program to run")?);
+        cloud::clear_aws_env(&mut command);
         // An AWS build must not reach a real metadata service.
         let metadata = SocketAddr::new(agent.address.ip(), cloud::METADATA_PORT);
         command.env("AWS_EC2_METADATA_SERVICE_ENDPOINT", format!("http://{metadata}"));
-        command.args(words).envs(agent.environment.iter().cloned());
+        command.args(argv).envs(agent.environment.iter().cloned());
         command.arg("run").arg("--config").arg(&agent.config).stdin(Stdio::null());
         command.stdout(log.try_clone().context("share the agent's log")?).stderr(log);
         // A separate process group keeps Ctrl-C from the agent, so that the caller can shut the fleet down cleanly.
@@ -239,7 +240,7 @@ impl Fleet {
     ///
     /// # Errors
     /// The agent is not running, a log contains a panic, or the directory cannot be deleted.
-    pub fn lose(&mut self, number: usize) -> Result<()> {
+    pub fn destroy_host(&mut self, number: usize) -> Result<()> {
         self.kill(number)?;
         let Agent { state, log, .. } = &self.agents[number];
         crate::reaper::kill_using_dir(state);
@@ -270,14 +271,14 @@ impl Fleet {
         let deadline = Instant::now() + Duration::from_secs(15);
         loop {
             let agent = &mut self.agents[number];
-            let ended = agent
+            let exited = agent
                 .child
                 .as_mut()
                 .map(Child::try_wait)
                 .transpose()
                 .context("wait for the agent")?
                 .flatten();
-            if let Some(status) = ended {
+            if let Some(status) = exited {
                 agent.child = None;
                 return Ok(status);
             }
@@ -290,14 +291,14 @@ impl Fleet {
     }
 
     /// The host and exit status of the first agent that has exited on its own.
-    pub fn ended(&mut self) -> Option<(String, ExitStatus)> {
+    pub fn first_exited(&mut self) -> Option<(String, ExitStatus)> {
         self.agents
             .iter_mut()
             .find_map(|agent| Some((agent.host.clone(), agent.child.as_mut()?.try_wait().ok()??)))
     }
 
     /// Takes the exit status of an agent that has exited on its own, so that it can be started again.
-    pub fn take_ended(&mut self, number: usize) -> Option<ExitStatus> {
+    pub fn take_exit_status(&mut self, number: usize) -> Option<ExitStatus> {
         let child = &mut self.agents[number].child;
         let status = child.as_mut()?.try_wait().ok()??;
         *child = None;
@@ -312,36 +313,36 @@ impl Fleet {
 
     /// The index of `host` in [`Self::agents`].
     #[must_use]
-    pub fn number(&self, host: &str) -> Option<usize> {
+    pub fn index_of(&self, host: &str) -> Option<usize> {
         self.agents.iter().position(|agent| agent.host == host)
     }
 
-    /// Polls the status until `holds` returns true. `what` describes the condition in errors.
+    /// Polls the status until `condition` returns true. Errors quote `description`.
     pub async fn wait_for(
         &mut self,
-        what: &str,
+        description: &str,
         within: Duration,
-        mut holds: impl FnMut(&StatusResponse) -> bool,
+        mut condition: impl FnMut(&StatusResponse) -> bool,
     ) -> Result<StatusResponse> {
         let deadline = Instant::now() + within;
         loop {
-            if let Some((host, status)) = self.ended() {
+            if let Some((host, status)) = self.first_exited() {
                 bail!(
-                    "waited until {what}, but the agent of {host} exited: {status} {}\n{}",
+                    "waited until {description}, but the agent of {host} exited: {status} {}\n{}",
                     status.signal().unwrap_or(0),
                     self.log_tail(&host)
                 );
             }
             let status = self.status().await;
             match status {
-                Ok(status) if holds(&status) => return Ok(status),
+                Ok(status) if condition(&status) => return Ok(status),
                 Ok(status) if Instant::now() > deadline => {
                     bail!(missed_deadline(format!(
-                        "waited {within:?} until {what}; the status is {status:#?}"
+                        "waited {within:?} until {description}; the status is {status:#?}"
                     )))
                 }
                 Err(error) if Instant::now() > deadline => {
-                    bail!(missed_deadline(format!("waited {within:?} until {what}: {error:#}")))
+                    bail!(missed_deadline(format!("waited {within:?} until {description}: {error:#}")))
                 }
                 Ok(_) | Err(_) => sleep(Duration::from_millis(50)).await,
             }
@@ -349,18 +350,18 @@ impl Fleet {
     }
 
     /// Waits until every host has enrolled.
-    pub async fn formed(&mut self) -> Result<()> {
+    pub async fn wait_until_formed(&mut self) -> Result<()> {
         let hosts = self.agents.len();
         // The fleet level rises one log entry after the last voter enrols. With older agents, it may stay at 1.
-        let may_stay = self.agents.iter().any(|agent| agent.program.is_some());
-        let all = |status: &StatusResponse| {
-            (may_stay || status.fleet_level != 1)
+        let has_older_agent = self.agents.iter().any(|agent| agent.program.is_some());
+        let is_formed = |status: &StatusResponse| {
+            (has_older_agent || status.fleet_level != 1)
                 && status
                     .services
                     .iter()
                     .any(|service| service.service == SERVICE && service.hosts.len() == hosts)
         };
-        self.wait_for("every host has enrolled", Duration::from_secs(60), all).await.map(drop)
+        self.wait_for("every host has enrolled", Duration::from_secs(60), is_formed).await.map(drop)
     }
 
     /// The last 20 lines of an agent's log.

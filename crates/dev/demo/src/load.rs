@@ -29,10 +29,10 @@ pub const REASONS_LIMIT: usize = 20;
 #[derive(Debug, Clone)]
 pub struct LoadOptions {
     pub target: SocketAddr,
-    /// Every second one sends POSTs.
+    /// Workers that send short requests. Half of them send POSTs.
     pub short_workers: usize,
     /// A worker's pause after each request.
-    pub think: Duration,
+    pub think_time: Duration,
     pub long_workers: usize,
     pub upload_workers: usize,
     /// The range from which the duration of each long request or upload is drawn.
@@ -40,7 +40,7 @@ pub struct LoadOptions {
     /// Request timeout, in addition to the intended duration of a long request or upload.
     pub timeout: Duration,
     /// Maximum age at which a connection is reused. `None` means unlimited.
-    pub keep: Option<Duration>,
+    pub max_connection_age: Option<Duration>,
 }
 
 impl LoadOptions {
@@ -50,12 +50,12 @@ impl LoadOptions {
         Self {
             target,
             short_workers: 8,
-            think: Duration::from_millis(5),
+            think_time: Duration::from_millis(5),
             long_workers: 4,
             upload_workers: 2,
             long_ms: 300..=1500,
             timeout: Duration::from_secs(10),
-            keep: None,
+            max_connection_age: None,
         }
     }
 }
@@ -125,8 +125,8 @@ impl Load {
     /// Sends no more requests, and waits for those in flight.
     pub async fn stop(mut self) -> Totals {
         self.stop.cancel();
-        while let Some(ended) = self.workers.join_next().await {
-            ended.expect("worker should not panic");
+        while let Some(result) = self.workers.join_next().await {
+            result.expect("worker should not panic");
         }
         self.snapshot()
     }
@@ -154,33 +154,33 @@ enum Kind {
 
 /// Sends requests and records their results until `stop` is cancelled.
 async fn work(options: Arc<LoadOptions>, kind: Kind, totals: Arc<Mutex<Totals>>, stop: CancellationToken) {
-    let mut caller = Caller::new(options.target, options.keep);
+    let mut caller = Caller::new(options.target, options.max_connection_age);
     while !stop.is_cancelled() {
         let ms = if matches!(kind, Kind::Short | Kind::Post) {
             0
         } else {
             rand::rng().random_range(options.long_ms.clone())
         };
-        let takes = Duration::from_millis(ms);
+        let duration = Duration::from_millis(ms);
         let spec = match kind {
             Kind::Short => RequestSpec::Get("/".to_owned()),
             Kind::Post => RequestSpec::Post,
             Kind::Long => RequestSpec::Get(format!("/slow?ms={ms}")),
-            Kind::Upload => RequestSpec::Upload(takes),
+            Kind::Upload => RequestSpec::Upload(duration),
         };
-        let ended = caller.call(&spec, options.timeout + takes).await;
-        totals.lock().unwrap_or_else(PoisonError::into_inner).count(kind, ended);
-        stop.run_until_cancelled(tokio::time::sleep(options.think)).await;
+        let result = caller.call(&spec, options.timeout + duration).await;
+        totals.lock().unwrap_or_else(PoisonError::into_inner).count(kind, result);
+        stop.run_until_cancelled(tokio::time::sleep(options.think_time)).await;
     }
 }
 
 impl Totals {
-    fn count(&mut self, kind: Kind, ended: CallResult) {
+    fn count(&mut self, kind: Kind, result: CallResult) {
         self.requests += 1;
         self.long_requests += u64::from(kind == Kind::Long);
         self.uploads += u64::from(kind == Kind::Upload);
-        self.connections += ended.connections;
-        match ended.outcome {
+        self.connections += result.connections;
+        match result.outcome {
             Ok(release) => *self.releases.entry(release).or_default() += 1,
             Err(reason) => {
                 self.failed += 1;

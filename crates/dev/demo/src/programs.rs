@@ -8,9 +8,10 @@ use anyhow::{Context, Result};
 
 use crate::service;
 
-/// A release that fleets can be upgraded from.
+/// An earlier version of Deployinator, for upgrade tests.
 ///
-/// A test that starts its programs is ignored, with the reason "needs the last release" or "needs an older release".
+/// A test that runs such a version is marked `#[ignore]`, with the reason "needs the last release" or "needs an older
+/// release".
 #[derive(Debug, Clone, Copy)]
 pub struct Released {
     /// The abbreviated commit hash.
@@ -34,12 +35,12 @@ impl Programs {
     /// Finds the programs of the current build. Under `cargo test`, it first brings them up to date.
     pub fn find() -> Result<Self> {
         rebuild::once_under_cargo_test()?;
-        Self::with_service(built(service::program::NAME)?)
+        Self::with_service(find_binary(service::program::NAME)?)
     }
 
     /// Like [`Self::find`], with another program as the service.
     pub fn with_service(service: PathBuf) -> Result<Self> {
-        Ok(Self { agent: built("deployinatord")?, cli: built("deployinator")?, service })
+        Ok(Self { agent: find_binary("deployinatord")?, cli: find_binary("deployinator")?, service })
     }
 }
 
@@ -55,18 +56,20 @@ impl Released {
 
     /// The path of the release's agent. Its keeper and CLI are in the same folder.
     pub fn agent(self) -> Result<PathBuf> {
-        let me = std::env::current_exe().context("find this program")?;
-        let below = |dir: &Path| dir.join("released").join(self.commit).join("debug/deployinatord");
-        me.ancestors().skip(1).map(below).find(|path| path.is_file()).with_context(|| {
+        let executable = std::env::current_exe().context("find this program")?;
+        let agent_in = |dir: &Path| dir.join("released").join(self.commit).join("debug/deployinatord");
+        executable.ancestors().skip(1).map(agent_in).find(|path| path.is_file()).with_context(|| {
             format!("find the programs of {}: build them first with `cargo xtask released`", self.commit)
         })
     }
 }
 
 /// Finds a program next to the running one, or one folder up, because Cargo puts tests in `deps/`.
-fn built(name: &str) -> Result<PathBuf> {
+fn find_binary(name: &str) -> Result<PathBuf> {
     let command = "cargo build --workspace --bins";
-    let me = std::env::current_exe().context("find this program")?;
-    let found = me.ancestors().skip(1).take(2).map(|dir| dir.join(name)).find(|path| path.is_file());
-    found.with_context(|| format!("find {name} beside {}: build it first with `{command}`", me.display()))
+    let executable = std::env::current_exe().context("find this program")?;
+    let found = executable.ancestors().skip(1).take(2).map(|dir| dir.join(name)).find(|path| path.is_file());
+    found.with_context(|| {
+        format!("find {name} beside {}: build it first with `{command}`", executable.display())
+    })
 }

@@ -15,7 +15,7 @@ use rustix::process::{Pid, Signal, getpid, kill_process, set_child_subreaper};
 const GRACE: Duration = Duration::from_secs(8);
 
 /// Makes this process a subreaper, which inherits its orphaned descendants.
-pub fn adopt() -> io::Result<()> {
+pub fn adopt_orphans() -> io::Result<()> {
     Ok(set_child_subreaper(Some(getpid()))?)
 }
 
@@ -30,11 +30,11 @@ pub fn descendants() -> Vec<Pid> {
         }
     }
     let mut found = Vec::new();
-    let mut open = vec![getpid().as_raw_nonzero().get()];
-    while let Some(pid) = open.pop() {
-        let below = children.remove(&pid).unwrap_or_default();
-        found.extend(below.iter().copied().filter_map(Pid::from_raw));
-        open.extend(below);
+    let mut pending = vec![getpid().as_raw_nonzero().get()];
+    while let Some(pid) = pending.pop() {
+        let child_pids = children.remove(&pid).unwrap_or_default();
+        found.extend(child_pids.iter().copied().filter_map(Pid::from_raw));
+        pending.extend(child_pids);
     }
     found
 }
@@ -62,11 +62,11 @@ pub fn uses_dir(pid: Pid, dir: &Path) -> bool {
 /// Kills the descendants that use `dir`, and waits until they have exited.
 pub fn kill_using_dir(dir: &Path) {
     loop {
-        let left: Vec<Pid> = descendants().into_iter().filter(|pid| uses_dir(*pid, dir)).collect();
-        if left.is_empty() {
+        let remaining: Vec<Pid> = descendants().into_iter().filter(|pid| uses_dir(*pid, dir)).collect();
+        if remaining.is_empty() {
             return;
         }
-        for pid in left {
+        for pid in remaining {
             // The process may have exited already.
             let _ = kill_process(pid, Signal::KILL);
         }
@@ -75,15 +75,15 @@ pub fn kill_using_dir(dir: &Path) {
 }
 
 /// Terminates all descendants, and waits until they have exited.
-pub fn end_all() {
+pub fn terminate_all() {
     let began = Instant::now();
     let mut signal = Signal::TERM;
     loop {
-        let left = descendants();
-        if left.is_empty() {
+        let remaining = descendants();
+        if remaining.is_empty() {
             return;
         }
-        for pid in left {
+        for pid in remaining {
             // The process may have exited already.
             let _ = kill_process(pid, signal);
         }

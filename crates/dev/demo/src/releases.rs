@@ -9,7 +9,7 @@ use std::{
 
 /// How a release misbehaves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub enum Bad {
+pub enum Defect {
     /// The service never becomes healthy.
     Health,
     /// The service exits immediately.
@@ -23,7 +23,7 @@ pub enum Bad {
 pub struct Recipe {
     /// Written into the release, so that different names give different release ids.
     pub name: String,
-    pub bad: Option<Bad>,
+    pub bad: Option<Defect>,
     /// Delay before the service starts listening.
     pub start_ms: u64,
     /// Whether to include `bin/migrate`.
@@ -33,7 +33,7 @@ pub struct Recipe {
     /// Size of a padding file that slows down staging and verification.
     pub padding_bytes: u64,
     /// Shell commands that `bin/serve` begins with.
-    pub first: String,
+    pub prelude: String,
 }
 
 impl Recipe {
@@ -47,33 +47,33 @@ impl Recipe {
             migrates: true,
             migrate_ms: 0,
             padding_bytes: 0,
-            first: String::new(),
+            prelude: String::new(),
         }
     }
 }
 
 /// Writes a release below `dir`. `service` is the demo service's executable. Each migration run appends a line
-/// to `runs`.
-pub fn write(dir: &Path, recipe: &Recipe, service: &Path, runs: &Path) -> io::Result<PathBuf> {
+/// to `migration_log`.
+pub fn write(dir: &Path, recipe: &Recipe, service: &Path, migration_log: &Path) -> io::Result<PathBuf> {
     let root = dir.join(&recipe.name);
     fs::create_dir_all(root.join("bin"))?;
     let service = service.display();
     let bad = match recipe.bad {
-        Some(Bad::Health) => " --bad health",
-        Some(Bad::Exit) => " --bad exit",
-        Some(Bad::Migrate) | None => "",
+        Some(Defect::Health) => " --bad health",
+        Some(Defect::Exit) => " --bad exit",
+        Some(Defect::Migrate) | None => "",
     };
-    script(
+    write_script(
         &root.join("bin/serve"),
-        &format!("{}\nexec '{service}' --start-ms {}{bad}", recipe.first, recipe.start_ms),
+        &format!("{}\nexec '{service}' --start-ms {}{bad}", recipe.prelude, recipe.start_ms),
     )?;
     if recipe.migrates {
-        let fail = if recipe.bad == Some(Bad::Migrate) { " --fail" } else { "" };
-        script(
+        let fail = if recipe.bad == Some(Defect::Migrate) { " --fail" } else { "" };
+        write_script(
             &root.join("bin/migrate"),
             &format!(
                 "exec '{service}' migrate --count-file '{}' --take-ms {}{fail}",
-                runs.display(),
+                migration_log.display(),
                 recipe.migrate_ms
             ),
         )?;
@@ -85,13 +85,13 @@ pub fn write(dir: &Path, recipe: &Recipe, service: &Path, runs: &Path) -> io::Re
     Ok(root)
 }
 
-fn script(path: &Path, line: &str) -> io::Result<()> {
+fn write_script(path: &Path, line: &str) -> io::Result<()> {
     fs::write(path, format!("#!/bin/sh\n{line}\n"))?;
     fs::set_permissions(path, fs::Permissions::from_mode(0o755))
 }
 
 /// The number of migration runs recorded in `file`.
 #[must_use]
-pub fn runs(file: &Path) -> usize {
+pub fn migration_runs(file: &Path) -> usize {
     fs::read_to_string(file).map_or(0, |text| text.lines().count())
 }

@@ -10,31 +10,31 @@ use crate::reaper;
 const EXIT_INTERRUPTED: u8 = 130;
 
 /// Runs `work` until it finishes or is interrupted, then terminates all descendants. Returns the exit code from `work`,
-/// or `failed` on an error. Error messages are prefixed with `name`.
+/// or `failure_code` on an error. Error messages are prefixed with `name`.
 pub fn with_cleanup<E: Display>(
     name: &str,
-    failed: u8,
+    failure_code: u8,
     work: impl Future<Output = Result<u8, E>>,
 ) -> ExitCode {
-    if let Err(error) = reaper::adopt() {
+    if let Err(error) = reaper::adopt_orphans() {
         eprintln!("{name}: become the reaper of orphaned processes: {error}");
-        return ExitCode::from(failed);
+        return ExitCode::from(failure_code);
     }
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
             eprintln!("{name}: start: {error}");
-            return ExitCode::from(failed);
+            return ExitCode::from(failure_code);
         }
     };
     let code = runtime.block_on(async {
         tokio::select! {
             () = interrupted() => { eprintln!("\ninterrupted: stopping all processes"); EXIT_INTERRUPTED }
-            ended = work => ended.unwrap_or_else(|error| { eprintln!("{name}: {error:#}"); failed }),
+            result = work => result.unwrap_or_else(|error| { eprintln!("{name}: {error:#}"); failure_code }),
         }
     });
     runtime.shutdown_timeout(Duration::from_secs(2));
-    reaper::end_all();
+    reaper::terminate_all();
     ExitCode::from(code)
 }
 

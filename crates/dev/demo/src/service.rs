@@ -87,7 +87,7 @@ impl Service {
     /// Starts the service on the current runtime. Uses an inherited socket if there is one.
     pub async fn start(options: Options) -> io::Result<Self> {
         let listener = match listenfd::ListenFd::from_env().take_tcp_listener(0)? {
-            Some(held) => TcpListener::from_std(held)?,
+            Some(inherited) => TcpListener::from_std(inherited)?,
             None => TcpListener::bind(options.listen).await?,
         };
         let address = listener.local_addr()?;

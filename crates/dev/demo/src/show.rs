@@ -28,7 +28,7 @@ use crate::{
     fleet::{BESIDE_PORT, Fleet, FleetOptions, Programs, SERVICE},
     load::{Load, LoadOptions, Totals},
     page::Page,
-    releases::{self, Bad, Recipe},
+    releases::{self, Defect, Recipe},
     run,
     scratch::ScratchDir,
     service,
@@ -55,7 +55,7 @@ struct Arguments {
     beside: bool,
     /// Make release 2 fail in the given way.
     #[arg(long)]
-    bad: Option<Bad>,
+    bad: Option<Defect>,
     /// Kill an agent with SIGKILL in the middle of the rollout, and start it again.
     #[arg(long)]
     kill: Option<Victim>,
@@ -71,7 +71,7 @@ struct Arguments {
 }
 
 impl Arguments {
-    fn overlaps(&self) -> bool {
+    fn uses_beside(&self) -> bool {
         self.beside || self.hosts == 1
     }
 }
@@ -91,28 +91,28 @@ pub fn main() -> ExitCode {
         return service::program::main();
     }
     let arguments = Arguments::parse();
-    run::with_cleanup("demo", EXIT_DEMO_FAILED, show(arguments))
+    run::with_cleanup("demo", EXIT_DEMO_FAILED, run_demo(arguments))
 }
 
 /// The demo's fleet, load balancer and files.
 struct Demo {
     dir: ScratchDir,
     programs: Programs,
-    front: Front,
+    balancer: LoadBalancer,
     fleet: Arc<Mutex<Fleet>>,
 }
 
 /// The load balancer in front of the fleet.
-enum Front {
+enum LoadBalancer {
     Local(Server),
     Cloud(Cloud),
 }
 
-impl Front {
+impl LoadBalancer {
     fn address(&self) -> SocketAddr {
         match self {
             Self::Local(balancer) => balancer.data_address(),
-            Self::Cloud(cloud) => cloud.front,
+            Self::Cloud(cloud) => cloud.listener_address,
         }
     }
 
@@ -133,13 +133,13 @@ impl Front {
     }
 }
 
-async fn show(arguments: Arguments) -> Result<u8> {
+async fn run_demo(arguments: Arguments) -> Result<u8> {
     let demo = set_up(&arguments).await?;
     let first = demo.release(&Recipe::good("release-1"))?;
     let began = Instant::now();
     run_quietly(demo.push(&first).await).await.context("release 1")?;
     announce(&format!("release 1 is in service on {} hosts ({})", arguments.hosts, seconds(began.elapsed())));
-    if arguments.overlaps() {
+    if arguments.uses_beside() {
         let mut restart = demo.cli().await;
         restart.args(["restart", "--service", SERVICE, "--wait", "--by", "demo"]);
         run_quietly(restart).await.context("restart")?;
@@ -149,10 +149,10 @@ async fn show(arguments: Arguments) -> Result<u8> {
     }
 
     let _page = if arguments.ui { Some(demo.serve_page().await?) } else { None };
-    demo.front.reset_counters().await?;
-    let load = Load::start(LoadOptions::new(demo.front.address()));
+    demo.balancer.reset_counters().await?;
+    let load = Load::start(LoadOptions::new(demo.balancer.address()));
     let second = demo.release(&Recipe { bad: arguments.bad, ..Recipe::good("release-2") })?;
-    announce(&format!("sending load to http://{}; pushing release 2", demo.front.address()));
+    announce(&format!("sending load to http://{}; pushing release 2", demo.balancer.address()));
     println!();
     let killer = arguments.kill.map(|victim| {
         let has_killed = Arc::new(AtomicBool::new(false));
@@ -174,7 +174,7 @@ async fn show(arguments: Arguments) -> Result<u8> {
     let totals = load.stop().await;
     demo.print_summary(&totals, took, code).await?;
     if arguments.keep || arguments.ui {
-        demo.keep().await;
+        demo.keep_running().await;
     }
     let failed = totals.failed;
     drop(demo);
@@ -187,21 +187,21 @@ async fn set_up(arguments: &Arguments) -> Result<Demo> {
         .tempdir()
         .context("create a directory for the demo")?;
     let service = dir.path().join(service::program::NAME);
-    let me = std::env::current_exe().context("find this program")?;
-    symlink(&me, &service).with_context(|| format!("create {}", service.display()))?;
+    let executable = std::env::current_exe().context("find this program")?;
+    symlink(&executable, &service).with_context(|| format!("create {}", service.display()))?;
     let programs = Programs::with_service(service)?;
     let mut options = FleetOptions { hosts: arguments.hosts.into(), ..FleetOptions::default() };
-    if arguments.overlaps() {
+    if arguments.uses_beside() {
         options.service = format!("beside = {BESIDE_PORT}\n");
     }
-    let front = if arguments.aws {
-        let cloud = Cloud::start(&cloud::quick()).await?;
+    let load_balancer = if arguments.aws {
+        let cloud = Cloud::start(&cloud::fast_group_options()).await?;
         options.account = Some(cloud.account());
-        Front::Cloud(cloud)
+        LoadBalancer::Cloud(cloud)
     } else {
         let balancer = Server::start(Options::default()).await.context("start the balancer")?;
         options.balancer = Some(balancer.admin_url());
-        Front::Local(balancer)
+        LoadBalancer::Local(balancer)
     };
     let policy = format!(
         "max_unavailable = {}\nsoak = \"1s\"\n\n[deadlines]\nhealthy = \"5s\"\n",
@@ -210,8 +210,8 @@ async fn set_up(arguments: &Arguments) -> Result<Demo> {
     std::fs::write(dir.path().join("policy.toml"), policy).context("write the policy")?;
     let mut fleet = Fleet::new(dir.path(), &options, programs.clone())?;
     let hosts = arguments.hosts;
-    let addresses = listed(&fleet.addresses());
-    if let Front::Cloud(cloud) = &front {
+    let addresses = abbreviate(&fleet.addresses());
+    if let LoadBalancer::Cloud(cloud) = &load_balancer {
         for agent in &fleet.agents {
             cloud.launch(agent).await?;
         }
@@ -224,7 +224,7 @@ async fn set_up(arguments: &Arguments) -> Result<Demo> {
     }
     let began = Instant::now();
     fleet.start_all()?;
-    fleet.formed().await?;
+    fleet.wait_until_formed().await?;
     let status = fleet.status().await?;
     let leader = status.leader.unwrap_or_default();
     announce(&format!(
@@ -232,7 +232,7 @@ async fn set_up(arguments: &Arguments) -> Result<Demo> {
         status.cluster,
         seconds(began.elapsed())
     ));
-    Ok(Demo { dir: dir.into(), programs, front, fleet: Arc::new(Mutex::new(fleet)) })
+    Ok(Demo { dir: dir.into(), programs, balancer: load_balancer, fleet: Arc::new(Mutex::new(fleet)) })
 }
 
 async fn run_quietly(mut command: tokio::process::Command) -> Result<()> {
@@ -250,7 +250,7 @@ fn announce(text: &str) {
     let _ = std::io::stdout().flush();
 }
 
-fn listed(addresses: &[String]) -> String {
+fn abbreviate(addresses: &[String]) -> String {
     match addresses {
         [first, .., last] if addresses.len() > 4 => format!("{first} … {last}"),
         few => few.join(", "),
@@ -258,13 +258,13 @@ fn listed(addresses: &[String]) -> String {
 }
 
 impl Demo {
-    fn runs_of(&self, release: &str) -> PathBuf {
+    fn migration_log(&self, release: &str) -> PathBuf {
         self.dir.path().join(format!("{release}.migrations"))
     }
 
     fn release(&self, recipe: &Recipe) -> Result<PathBuf> {
         let dir = self.dir.path().join("pushed");
-        releases::write(&dir, recipe, &self.programs.service, &self.runs_of(&recipe.name))
+        releases::write(&dir, recipe, &self.programs.service, &self.migration_log(&recipe.name))
             .context("write a release")
     }
 
@@ -274,7 +274,8 @@ impl Demo {
         command
     }
 
-    /// Starts no browser, because the demo kills all its descendants when it ends.
+    /// Starts `deployinator ui` and prints its URL. Opens no browser, because the demo kills all its descendants on
+    /// exit.
     async fn serve_page(&self) -> Result<Page> {
         let page = Page::start(self.cli().await, &["--no-open"]).await?;
         announce(&format!("open the web page: {}services/{SERVICE}", page.url));
@@ -302,9 +303,9 @@ impl Demo {
     }
 
     async fn print_summary(&self, totals: &Totals, took: Duration, code: u8) -> Result<()> {
-        let address = self.fleet.lock().await.status().await?.answered_by;
+        let answered_by = self.fleet.lock().await.status().await?.answered_by;
         let fleet = self.fleet.lock().await;
-        let number = fleet.number(&address).context("find the host that answered")?;
+        let number = fleet.index_of(&answered_by).context("find the host that answered")?;
         let address = fleet.agents[number].address;
         drop(fleet);
         let mut client = DeployinatorClient::new(trust::connect(address).await?);
@@ -324,15 +325,15 @@ impl Demo {
         for (reason, times) in &totals.reasons {
             println!("    {times} × {reason}");
         }
-        let runs = releases::runs(&self.runs_of("release-2"));
+        let runs = releases::migration_runs(&self.migration_log("release-2"));
         println!("  migration of release 2: ran {runs} × (counted by the migration)");
-        let least = self.front.in_service_min().await?;
+        let least = self.balancer.in_service_min().await?;
         println!("  hosts in service: never fewer than {least} while the load ran");
         println!("  exit code: {code}");
         Ok(())
     }
 
-    async fn keep(&self) {
+    async fn keep_running(&self) {
         let agents = self.fleet.lock().await.addresses().join(",");
         let cli = self.programs.cli.display();
         println!();
@@ -348,7 +349,7 @@ impl Demo {
             self.dir.path().join("pushed/release-1").display()
         );
         println!("  {cli} rollback --service {SERVICE} --wait");
-        println!("  curl http://{}/", self.front.address());
+        println!("  curl http://{}/", self.balancer.address());
         std::future::pending::<()>().await;
     }
 }
@@ -362,15 +363,15 @@ async fn kill(fleet: Arc<Mutex<Fleet>>, victim: Victim, has_killed: Arc<AtomicBo
         if let Ok(status) = fleet.status().await
             && let Some(host) = host_to_kill(&status, victim)
         {
-            break fleet.number(&host).with_context(|| format!("host {host}"))?;
+            break fleet.index_of(&host).with_context(|| format!("host {host}"))?;
         }
         drop(fleet);
         sleep(Duration::from_millis(20)).await;
     };
-    let mut held = fleet.lock().await;
+    let mut guard = fleet.lock().await;
     has_killed.store(true, Ordering::Release);
-    held.kill(number)?;
-    drop(held);
+    guard.kill(number)?;
+    drop(guard);
     sleep(Duration::from_secs(1)).await;
     fleet.lock().await.start(number)
 }

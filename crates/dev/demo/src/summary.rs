@@ -47,7 +47,7 @@ pub async fn times(address: SocketAddr, service: &str, rollout: u64) -> anyhow::
 #[must_use]
 pub fn fold(events: &[v1::Event]) -> Times {
     let mut times = Times::default();
-    let mut open: BTreeMap<&str, (i32, u64)> = BTreeMap::new();
+    let mut current_steps: BTreeMap<&str, (i32, u64)> = BTreeMap::new();
     for event in events {
         let (Some(host), Some(detail)) = (event.host.as_deref(), &event.detail) else { continue };
         let next = match detail {
@@ -56,12 +56,12 @@ pub fn fold(events: &[v1::Event]) -> Times {
             Detail::HostSettled(_) => None,
             _ => continue,
         };
-        if let Some((phase, since)) = open.remove(host) {
+        if let Some((phase, since)) = current_steps.remove(host) {
             let spent = Duration::from_millis(event.at_ms.saturating_sub(since));
             *times.hosts.entry(host.to_owned()).or_default().entry(phase).or_default() += spent;
         }
         if let Some(next) = next {
-            open.insert(host, (next, event.at_ms));
+            current_steps.insert(host, (next, event.at_ms));
         }
     }
     times
@@ -71,19 +71,19 @@ impl Times {
     /// Renders a table with a column for each step that any host went through.
     #[must_use]
     pub fn table(&self) -> String {
-        let shown: Vec<_> = STEPS
+        let columns: Vec<_> = STEPS
             .iter()
             .filter(|(phase, _)| self.hosts.values().any(|host| host.contains_key(&i32::from(*phase))))
             .collect();
         let wide = self.hosts.keys().map(String::len).max().unwrap_or_default().max(6);
         let mut table = format!("  {:<wide$}", "host");
-        for (_, name) in &shown {
+        for (_, name) in &columns {
             let _ = write!(table, "{name:>9}");
         }
         let _ = writeln!(table, "{:>9}", "total");
         for (host, steps) in &self.hosts {
             let _ = write!(table, "  {host:<wide$}");
-            for (phase, _) in &shown {
+            for (phase, _) in &columns {
                 let text =
                     steps.get(&i32::from(*phase)).map_or_else(|| "-".to_owned(), |spent| seconds(*spent));
                 let _ = write!(table, "{text:>9}");

@@ -23,7 +23,8 @@ pub enum Moment {
     Stopped,
 }
 
-const WORDS: [(Moment, &str); 4] = [
+/// The name of each event in the timeline file. "told" means that the service was told to stop.
+const LABELS: [(Moment, &str); 4] = [
     (Moment::Started, "began"),
     (Moment::Listening, "listens"),
     (Moment::Signalled, "told"),
@@ -42,8 +43,8 @@ impl Mark {
     /// Appends an event with the current time to `file`.
     pub fn write(file: &Path, host: &str, moment: Moment) -> io::Result<()> {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        let word = WORDS.iter().find_map(|(known, word)| (*known == moment).then_some(*word));
-        let line = format!("{} {host} {}\n", now.as_micros(), word.unwrap_or_default());
+        let label = LABELS.iter().find_map(|(known, label)| (*known == moment).then_some(*label));
+        let line = format!("{} {host} {}\n", now.as_micros(), label.unwrap_or_default());
         // One write, so that lines of different processes do not mix.
         File::options().create(true).append(true).open(file)?.write_all(line.as_bytes())
     }
@@ -64,11 +65,11 @@ impl FromStr for Mark {
     fn from_str(line: &str) -> io::Result<Self> {
         let malformed =
             || io::Error::new(io::ErrorKind::InvalidData, format!("invalid timeline event {line:?}"));
-        let mut words = line.split(' ');
-        let micros = words.next().and_then(|word| word.parse().ok()).ok_or_else(malformed)?;
-        let host = words.next().ok_or_else(malformed)?.to_owned();
-        let word = words.next().ok_or_else(malformed)?;
-        let moment = WORDS.iter().find_map(|(moment, known)| (*known == word).then_some(*moment));
+        let mut fields = line.split(' ');
+        let micros = fields.next().and_then(|field| field.parse().ok()).ok_or_else(malformed)?;
+        let host = fields.next().ok_or_else(malformed)?.to_owned();
+        let label = fields.next().ok_or_else(malformed)?;
+        let moment = LABELS.iter().find_map(|(moment, known)| (*known == label).then_some(*moment));
         let at = SystemTime::UNIX_EPOCH + Duration::from_micros(micros);
         Ok(Self { at, host, moment: moment.ok_or_else(malformed)? })
     }
@@ -83,11 +84,11 @@ mod tests {
         let dir = tempfile::TempDir::new().unwrap();
         let file = dir.path().join("timeline");
         assert_eq!(Mark::read(&file).unwrap(), []);
-        for (moment, _) in WORDS {
+        for (moment, _) in LABELS {
             Mark::write(&file, "h1", moment).unwrap();
         }
         let marks = Mark::read(&file).unwrap();
-        assert!(marks.iter().map(|mark| mark.moment).eq(WORDS.map(|(moment, _)| moment)));
+        assert!(marks.iter().map(|mark| mark.moment).eq(LABELS.map(|(moment, _)| moment)));
         assert!(marks.is_sorted_by_key(|mark| mark.at));
         fs::write(&file, "1 h1 sleeps\n").unwrap();
         assert!(Mark::read(&file).is_err());

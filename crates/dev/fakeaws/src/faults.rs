@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::{
-    cloud::Now,
+    cloud::Uptime,
     wire::{Fault, FaultKind},
 };
 
@@ -14,11 +14,11 @@ pub(crate) struct Faults(Vec<ActiveFault>);
 #[derive(Debug)]
 struct ActiveFault {
     fault: Fault,
-    until: Option<Now>,
+    until: Option<Uptime>,
 }
 
 impl Faults {
-    pub(crate) fn add(&mut self, fault: Fault, now: Now) {
+    pub(crate) fn add(&mut self, fault: Fault, now: Uptime) {
         let until = fault.for_ms.map(|ms| now + Duration::from_millis(ms));
         self.0.push(ActiveFault { fault, until });
     }
@@ -28,22 +28,22 @@ impl Faults {
     }
 
     /// The active faults, with their remaining call counts.
-    pub(crate) fn list(&mut self, now: Now) -> Vec<Fault> {
+    pub(crate) fn list(&mut self, now: Uptime) -> Vec<Fault> {
         self.expire(now);
         self.0.iter().map(|active| active.fault.clone()).collect()
     }
 
     /// Returns the fault for this call, and decrements its remaining count.
-    pub(crate) fn take(&mut self, action: &str, caller: &str, now: Now) -> Option<FaultKind> {
+    pub(crate) fn take(&mut self, action: &str, caller: &str, now: Uptime) -> Option<FaultKind> {
         self.expire(now);
-        let hit = |active: &ActiveFault| {
+        let is_match = |active: &ActiveFault| {
             matches(&active.fault.action, action)
                 && active.fault.caller.as_ref().is_none_or(|wanted| wanted == caller)
         };
-        // A delayed fault passes the call on to later faults.
-        let mut hits = self.0.iter_mut().filter(|active| hit(active));
+        // A fault that still has calls to skip (`after`) counts this call, and leaves it to the next matching fault.
+        let mut matching = self.0.iter_mut().filter(|active| is_match(active));
         let fault = loop {
-            let fault = &mut hits.next()?.fault;
+            let fault = &mut matching.next()?.fault;
             if fault.after == 0 {
                 break fault;
             }
@@ -55,7 +55,7 @@ impl Faults {
         Some(fault.kind)
     }
 
-    fn expire(&mut self, now: Now) {
+    fn expire(&mut self, now: Uptime) {
         self.0.retain(|active| active.fault.calls != Some(0) && active.until.is_none_or(|until| now < until));
     }
 }
@@ -74,9 +74,9 @@ mod tests {
     #[test]
     fn fault_respects_action_caller_count_and_duration() {
         let mut faults = Faults::default();
-        faults.add(Fault::of("ec2:*", FaultKind::Error).calls(2), SECOND);
-        faults.add(Fault::of("sts:GetCallerIdentity", FaultKind::Html).by("i-1"), SECOND);
-        faults.add(Fault::of("*", FaultKind::Denied).lasting(SECOND), SECOND);
+        faults.add(Fault::new("ec2:*", FaultKind::Error).calls(2), SECOND);
+        faults.add(Fault::new("sts:GetCallerIdentity", FaultKind::Html).for_caller("i-1"), SECOND);
+        faults.add(Fault::new("*", FaultKind::Denied).lasting(SECOND), SECOND);
         let mut take = |action, caller, now| faults.take(action, caller, now);
         assert_eq!(take("ec2:DescribeInstances", "x", SECOND), Some(FaultKind::Error));
         assert_eq!(take("sts:GetCallerIdentity", "i-1", SECOND), Some(FaultKind::Html));
@@ -91,7 +91,7 @@ mod tests {
     #[test]
     fn delayed_fault_skips_the_first_calls() {
         let mut faults = Faults::default();
-        faults.add(Fault::of("a:b", FaultKind::Error).after(2).calls(1), SECOND);
+        faults.add(Fault::new("a:b", FaultKind::Error).after(2).calls(1), SECOND);
         let outcomes: Vec<_> = (0..4).map(|_| faults.take("a:b", "x", SECOND)).collect();
         assert_eq!(outcomes, [None, None, Some(FaultKind::Error), None]);
     }

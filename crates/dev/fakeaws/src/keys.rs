@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use crate::{
     api_error::ApiError,
-    cloud::{Now, hex},
+    cloud::{Uptime, hex},
     wire::{AccessKey, Credentials},
 };
 
@@ -12,7 +12,7 @@ use crate::{
 #[derive(Debug, Default)]
 pub(crate) struct Keys {
     mode: Credentials,
-    known: BTreeMap<String, Key>,
+    by_id: BTreeMap<String, Key>,
     /// How often each role was recreated, by account and name.
     recreated: BTreeMap<(String, String), u32>,
     counter: u64,
@@ -24,10 +24,10 @@ pub(crate) struct Key {
     /// The name in call counts: an instance id, or else the key id.
     pub(crate) caller: String,
     pub(crate) owner: Owner,
-    /// The unique id of the user or role. It is not reused with the name.
+    /// The unique id of the user or role. A role that is recreated under the same name gets a new id.
     principal: String,
-    pub(crate) issued: Now,
-    pub(crate) expires: Now,
+    pub(crate) issued: Uptime,
+    pub(crate) expires: Uptime,
 }
 
 /// A user, or a session of a role.
@@ -88,27 +88,27 @@ impl Key {
 
 impl Keys {
     /// Sets the kind of credentials to issue. Any mode but `Valid` also expires existing session keys.
-    pub(crate) fn set(&mut self, mode: Credentials, now: Now) {
+    pub(crate) fn set(&mut self, mode: Credentials, now: Uptime) {
         self.mode = mode;
         if mode != Credentials::Valid {
-            for key in self.known.values_mut().filter(|key| key.owner.role.is_some()) {
+            for key in self.by_id.values_mut().filter(|key| key.owner.role.is_some()) {
                 key.expires = key.expires.min(now);
             }
         }
     }
 
     /// An instance's key, renewed after half its lifetime. Returns `None` in the mode `Missing`.
-    pub(crate) fn issue(&mut self, owner: &Owner, lifetime: Duration, now: Now) -> Option<Key> {
+    pub(crate) fn issue(&mut self, owner: &Owner, lifetime: Duration, now: Uptime) -> Option<Key> {
         if self.mode == Credentials::Missing {
             return None;
         }
         let fresh = |key: &&Key| {
             key.caller == owner.name
                 && key.owner == *owner
-                && !self.is_gone(key)
+                && !self.is_revoked(key)
                 && now + lifetime / 2 < key.expires
         };
-        if let Some(key) = self.known.values().find(fresh) {
+        if let Some(key) = self.by_id.values().find(fresh) {
             return Some(key.clone());
         }
         let lifetime = if self.mode == Credentials::Expired { Duration::ZERO } else { lifetime };
@@ -116,45 +116,45 @@ impl Keys {
     }
 
     /// Creates a key. User keys do not expire.
-    pub(crate) fn make(&mut self, owner: Owner, lifetime: Duration, now: Now) -> Key {
-        let expires = if owner.role.is_some() { now + lifetime } else { Now::MAX };
+    pub(crate) fn make(&mut self, owner: Owner, lifetime: Duration, now: Uptime) -> Key {
+        let expires = if owner.role.is_some() { now + lifetime } else { Uptime::MAX };
         self.add(owner, None, now, expires)
     }
 
-    fn add(&mut self, owner: Owner, caller: Option<String>, issued: Now, expires: Now) -> Key {
+    fn add(&mut self, owner: Owner, caller: Option<String>, issued: Uptime, expires: Uptime) -> Key {
         self.counter += 1;
         let kind = if owner.role.is_some() { "ASIA" } else { "AKIA" };
-        let id = format!("{kind}{}", digits(&format!("{} {}", owner.name, self.counter), 16));
+        let id = format!("{kind}{}", id_suffix(&format!("{} {}", owner.name, self.counter), 16));
         let caller = caller.unwrap_or_else(|| id.clone());
         let principal = self.principal(&owner);
         let key = Key { id, caller, owner, principal, issued, expires };
-        self.known.insert(key.id.clone(), key.clone());
+        self.by_id.insert(key.id.clone(), key.clone());
         key
     }
 
     pub(crate) fn get(&self, id: &str) -> Option<&Key> {
-        self.known.get(id)
+        self.by_id.get(id)
     }
 
     /// Deletes and recreates a role.
-    pub(crate) fn remake(&mut self, account: &str, role: &str) {
+    pub(crate) fn recreate_role(&mut self, account: &str, role: &str) {
         *self.recreated.entry((account.to_owned(), role.to_owned())).or_default() += 1;
     }
 
     /// Whether the key's role has been recreated since the key was issued.
-    pub(crate) fn is_gone(&self, key: &Key) -> bool {
+    pub(crate) fn is_revoked(&self, key: &Key) -> bool {
         key.principal != self.principal(&key.owner)
     }
 
     fn principal(&self, Owner { account, role, name }: &Owner) -> String {
-        let Some(role) = role else { return format!("AIDA{}", digits(&format!("{account} {name}"), 17)) };
+        let Some(role) = role else { return format!("AIDA{}", id_suffix(&format!("{account} {name}"), 17)) };
         let times = self.recreated.get(&(account.clone(), role.clone())).copied().unwrap_or_default();
-        format!("AROA{}", digits(&format!("{account} {role} {times}"), 17))
+        format!("AROA{}", id_suffix(&format!("{account} {role} {times}"), 17))
     }
 }
 
 /// The unique suffix of an id.
-fn digits(seed: &str, count: usize) -> String {
+fn id_suffix(seed: &str, count: usize) -> String {
     hex(seed.as_bytes(), count.div_ceil(2))[..count].to_uppercase()
 }
 
@@ -180,7 +180,7 @@ mod tests {
         let user = keys.make(Owner { role: None, ..host("ops") }, HOUR, HOUR);
         keys.set(Credentials::Expired, 2 * HOUR);
         assert_eq!(keys.get(&first.id).unwrap().expires, 2 * HOUR);
-        assert_eq!(keys.get(&user.id).unwrap().expires, Now::MAX);
+        assert_eq!(keys.get(&user.id).unwrap().expires, Uptime::MAX);
         assert_eq!(keys.issue(&host("i-1"), 6 * HOUR, 3 * HOUR).unwrap().expires, 3 * HOUR);
         keys.set(Credentials::Missing, 3 * HOUR);
         assert_eq!(keys.issue(&host("i-1"), 6 * HOUR, 3 * HOUR), None);
@@ -191,10 +191,10 @@ mod tests {
     #[test]
     fn instance_does_not_reuse_a_manually_created_key() {
         let mut keys = Keys::default();
-        let made = keys.make(host("i-1"), 6 * HOUR, HOUR);
-        let own = keys.issue(&host("i-1"), 6 * HOUR, HOUR).unwrap();
-        assert_ne!(own.id, made.id);
-        assert_eq!((own.arn(), own.user_id()), (made.arn(), made.user_id()));
+        let manual = keys.make(host("i-1"), 6 * HOUR, HOUR);
+        let issued = keys.issue(&host("i-1"), 6 * HOUR, HOUR).unwrap();
+        assert_ne!(issued.id, manual.id);
+        assert_eq!((issued.arn(), issued.user_id()), (manual.arn(), manual.user_id()));
     }
 
     #[test]

@@ -70,8 +70,8 @@ mod xml;
 pub use control::client::{Control, ControlError};
 pub use server::{Options, Server};
 pub use wire::{
-    AccessKey, Act, BalancerKind, BalancerView, CallCount, CheckBy, Counters, Credentials, Fault, FaultKind,
-    GroupOptions, GroupView, InstanceView, LaunchHook, LifecycleState, ListenerView, NewBalancer,
-    NewInstance, NewKey, NewListener, Rate, SCALING_TAG, Sample, ScalingOptions, Settings, TargetName,
-    TargetType, TargetView, TerminationHook,
+    AccessKey, BalancerKind, BalancerView, CallCount, CheckProtocol, Counters, Credentials, Fault, FaultKind,
+    GroupOptions, GroupView, InstanceAction, InstanceView, LaunchHook, LifecycleState, ListenerView,
+    NewBalancer, NewInstance, NewKey, NewListener, Rate, SCALING_TAG, Sample, ScalingOptions, Settings,
+    TargetName, TargetType, TargetView, TerminationHook,
 };

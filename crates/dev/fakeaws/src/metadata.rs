@@ -12,7 +12,7 @@ use serde_json::json;
 
 use crate::{
     api::{CloseConnection, Reply},
-    cloud::{Instance, Now, hex},
+    cloud::{Instance, Uptime, hex},
     keys::Owner,
     query::decode,
     shared::{Shared, World},
@@ -23,17 +23,17 @@ use crate::{
 const TOKEN: &str = "x-aws-ec2-metadata-token";
 const TOKEN_TTL: &str = "x-aws-ec2-metadata-token-ttl-seconds";
 /// The listing of `meta-data/`: the entries that every instance has.
-const NAMES: &str = "ami-id\ninstance-id\ninstance-life-cycle\ninstance-type\nlocal-hostname\nlocal-ipv4\nmac\nplacement/\nservices/";
+const ROOT_LISTING: &str = "ami-id\ninstance-id\ninstance-life-cycle\ninstance-type\nlocal-hostname\nlocal-ipv4\nmac\nplacement/\nservices/";
 
 /// The issued tokens, each with its instance and expiry time.
 #[derive(Debug, Default)]
 pub(crate) struct Tokens {
-    issued: BTreeMap<String, (String, Now)>,
+    issued: BTreeMap<String, (String, Uptime)>,
     counter: u64,
 }
 
 impl Tokens {
-    fn issue(&mut self, instance: &str, lifetime: Duration, now: Now) -> String {
+    fn issue(&mut self, instance: &str, lifetime: Duration, now: Uptime) -> String {
         self.counter += 1;
         let token = hex(format!("token {instance} {}", self.counter).as_bytes(), 20);
         self.issued.retain(|_, (_, until)| now < *until);
@@ -41,13 +41,13 @@ impl Tokens {
         token
     }
 
-    fn is_valid(&self, token: &str, instance: &str, now: Now) -> bool {
+    fn is_valid(&self, token: &str, instance: &str, now: Uptime) -> bool {
         self.issued.get(token).is_some_and(|(issued_to, until)| issued_to == instance && now < *until)
     }
 }
 
 /// Handles one request. `listener_owner` is set for an instance's dedicated listener.
-pub(crate) async fn answer(
+pub(crate) async fn handle(
     shared: Arc<Shared>,
     listener_owner: Option<Arc<str>>,
     request: Request<Incoming>,
@@ -59,9 +59,9 @@ pub(crate) async fn answer(
         _ => (None, path),
     };
     let now = shared.now();
-    let named = listener_owner.map(|id| id.to_string()).or(prefix);
+    let explicit_id = listener_owner.map(|id| id.to_string()).or(prefix);
     let by_address = || shared.lock().cloud().instance_at(from.ip(), now).map(|known| known.id.clone());
-    let Some(id) = named.or_else(by_address) else {
+    let Some(id) = explicit_id.or_else(by_address) else {
         return Ok(text(StatusCode::NOT_FOUND, format!("{} is not the address of an instance", from.ip()))
             .into_response());
     };
@@ -69,18 +69,20 @@ pub(crate) async fn answer(
         Some((version, rest)) if is_version(version) => rest,
         _ => &path,
     };
-    let fault = shared.called(&format!("imds:{rest}"), &id, false);
+    let fault = shared.record_call(&format!("imds:{rest}"), &id, false);
     if let Some(FaultKind::Slow { ms }) = fault {
         tokio::time::sleep(Duration::from_millis(ms)).await;
     }
-    let broken = |status: StatusCode| Ok(text(status, status.to_string()).into_response());
+    let error_response = |status: StatusCode| Ok(text(status, status.to_string()).into_response());
     match fault {
         Some(FaultKind::Drop | FaultKind::LoseAnswer) => return Err(CloseConnection),
-        Some(FaultKind::Throttle | FaultKind::Unavailable) => return broken(StatusCode::SERVICE_UNAVAILABLE),
-        Some(FaultKind::Error) => return broken(StatusCode::INTERNAL_SERVER_ERROR),
-        Some(FaultKind::Html) => return broken(StatusCode::BAD_GATEWAY),
-        Some(FaultKind::Denied) => return broken(StatusCode::FORBIDDEN),
-        Some(FaultKind::Expired | FaultKind::Invalid) => return broken(StatusCode::UNAUTHORIZED),
+        Some(FaultKind::Throttle | FaultKind::Unavailable) => {
+            return error_response(StatusCode::SERVICE_UNAVAILABLE);
+        }
+        Some(FaultKind::Error) => return error_response(StatusCode::INTERNAL_SERVER_ERROR),
+        Some(FaultKind::Html) => return error_response(StatusCode::BAD_GATEWAY),
+        Some(FaultKind::Denied) => return error_response(StatusCode::FORBIDDEN),
+        Some(FaultKind::Expired | FaultKind::Invalid) => return error_response(StatusCode::UNAUTHORIZED),
         Some(FaultKind::Slow { .. } | FaultKind::Stale { .. } | FaultKind::CutAnswer) | None => (),
     }
     let now = shared.now();
@@ -98,7 +100,7 @@ fn is_version(name: &str) -> bool {
     name == "latest" || is_date()
 }
 
-fn respond(world: &mut World, id: &str, path: &str, request: &Request<Incoming>, now: Now) -> Reply {
+fn respond(world: &mut World, id: &str, path: &str, request: &Request<Incoming>, now: Uptime) -> Reply {
     let header = |name| request.headers().get(name).and_then(|value| value.to_str().ok());
     if path == "api/token" {
         if request.method() != Method::PUT {
@@ -125,15 +127,15 @@ fn respond(world: &mut World, id: &str, path: &str, request: &Request<Incoming>,
     let Ok(instance) = instance else { return text(StatusCode::NOT_FOUND, "") };
     if path == "user-data" {
         let data = instance.spec.user_data.map(Bytes::from);
-        let found =
+        let data_reply =
             |body| Reply { content_type: "application/octet-stream", body, ..text(StatusCode::OK, "") };
-        return data.map_or_else(|| text(StatusCode::NOT_FOUND, ""), found);
+        return data.map_or_else(|| text(StatusCode::NOT_FOUND, ""), data_reply);
     }
-    let found = match path.strip_prefix("meta-data/iam/security-credentials/") {
+    let value = match path.strip_prefix("meta-data/iam/security-credentials/") {
         Some(role) => credentials(world, &instance, role, now),
         None => look_up(world, &instance, path),
     };
-    found.map_or_else(|| text(StatusCode::NOT_FOUND, ""), |found| text(StatusCode::OK, found))
+    value.map_or_else(|| text(StatusCode::NOT_FOUND, ""), |value| text(StatusCode::OK, value))
 }
 
 /// The value at a path. A path that ends with `/` gives a listing.
@@ -142,7 +144,7 @@ fn look_up(world: &World, instance: &Instance, path: &str) -> Option<String> {
     let settings = &world.cloud().settings;
     let mac = "0a:00:00:00:00:01";
     if path == "dynamic/instance-identity/document" {
-        let at = time::iso_seconds(world.cloud().began + instance.launched);
+        let launched_at = time::iso_seconds(world.cloud().started_at + instance.launched);
         let document = json!({
             "accountId": settings.account,
             "architecture": "x86_64",
@@ -151,7 +153,7 @@ fn look_up(world: &World, instance: &Instance, path: &str) -> Option<String> {
             "imageId": "ami-0123456789abcdef0",
             "instanceId": instance.id,
             "instanceType": "t3.micro",
-            "pendingTime": at,
+            "pendingTime": launched_at,
             "privateIp": spec.private_ipv4,
             "region": settings.region,
             "version": "2017-09-30",
@@ -176,7 +178,7 @@ fn look_up(world: &World, instance: &Instance, path: &str) -> Option<String> {
         };
     }
     match name {
-        "" => Some(NAMES.to_owned()),
+        "" => Some(ROOT_LISTING.to_owned()),
         "placement/" => Some("availability-zone\nregion".to_owned()),
         "services/" => Some("domain\npartition".to_owned()),
         "services/domain" => Some("amazonaws.com".to_owned()),
@@ -187,7 +189,7 @@ fn look_up(world: &World, instance: &Instance, path: &str) -> Option<String> {
         "instance-id" => Some(instance.id.clone()),
         "autoscaling/target-lifecycle-state" => spec.lifecycle.clone(),
         "spot/instance-action" => instance.interruption.as_ref().map(|(action, at)| {
-            let time = time::iso_seconds(world.cloud().began + *at);
+            let time = time::iso_seconds(world.cloud().started_at + *at);
             json!({ "action": action, "time": time }).to_string()
         }),
         "ami-id" => Some("ami-0123456789abcdef0".to_owned()),
@@ -205,7 +207,7 @@ fn look_up(world: &World, instance: &Instance, path: &str) -> Option<String> {
 }
 
 /// The role's credentials, or its name if `role` is empty.
-fn credentials(world: &mut World, instance: &Instance, role: &str, now: Now) -> Option<String> {
+fn credentials(world: &mut World, instance: &Instance, role: &str, now: Uptime) -> Option<String> {
     let instance_role = instance.spec.role.as_deref()?;
     let settings = &world.cloud().settings;
     let account = settings.account.clone();
@@ -218,15 +220,15 @@ fn credentials(world: &mut World, instance: &Instance, role: &str, now: Now) -> 
     if role != instance_role {
         return None;
     }
-    let at = |moment| time::iso_seconds(world.cloud().began + moment);
+    let timestamp = |moment| time::iso_seconds(world.cloud().started_at + moment);
     let document = json!({
         "Code": "Success",
-        "LastUpdated": at(key.issued),
+        "LastUpdated": timestamp(key.issued),
         "Type": "AWS-HMAC",
         "AccessKeyId": key.id,
         "SecretAccessKey": key.secret(),
         "Token": key.token(),
-        "Expiration": at(key.expires),
+        "Expiration": timestamp(key.expires),
     });
     serde_json::to_string_pretty(&document).ok()
 }

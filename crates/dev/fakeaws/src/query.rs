@@ -46,7 +46,7 @@ impl Params {
 
     /// The values of a list, in the order of their numbers: `Names.member` for `Names.member.1` and so on.
     pub(crate) fn list(&self, name: &str) -> Vec<&str> {
-        self.numbers(name).into_iter().filter_map(|number| self.get(&format!("{name}.{number}"))).collect()
+        self.indices(name).into_iter().filter_map(|number| self.get(&format!("{name}.{number}"))).collect()
     }
 
     /// The parameters of each structure in a list.
@@ -59,10 +59,10 @@ impl Params {
                 .filter_map(|(key, value)| Some((key.strip_prefix(&prefix)?.to_owned(), value.clone())));
             Self(fields.collect())
         };
-        self.numbers(name).into_iter().map(structure).collect()
+        self.indices(name).into_iter().map(structure).collect()
     }
 
-    fn numbers(&self, name: &str) -> BTreeSet<u32> {
+    fn indices(&self, name: &str) -> BTreeSet<u32> {
         let rest = |key: &str| Some(key.strip_prefix(name)?.strip_prefix('.')?.to_owned());
         let number = |rest: String| rest.split('.').next().and_then(|number| number.parse().ok());
         self.0.keys().filter_map(|key| rest(key).and_then(number)).collect()

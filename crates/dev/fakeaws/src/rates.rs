@@ -1,6 +1,6 @@
 //! Rate limits with token buckets, as on AWS.
 
-use crate::{cloud::Now, faults::matches, wire::Rate};
+use crate::{cloud::Uptime, faults::matches, wire::Rate};
 
 /// The active rate limits. A call needs a token from every matching bucket.
 #[derive(Debug, Default)]
@@ -11,20 +11,20 @@ struct Bucket {
     rate: Rate,
     /// In millionths of a token, so that nothing is lost by rounding.
     level: u64,
-    filled: Now,
+    refilled_at: Uptime,
 }
 
 const TOKEN: u64 = 1_000_000;
 
 impl Rates {
     /// Replaces the limits, starting with full buckets.
-    pub(crate) fn set(&mut self, rates: Vec<Rate>, now: Now) {
-        let bucket = |rate: Rate| Bucket { level: u64::from(rate.burst) * TOKEN, rate, filled: now };
+    pub(crate) fn set(&mut self, rates: Vec<Rate>, now: Uptime) {
+        let bucket = |rate: Rate| Bucket { level: u64::from(rate.burst) * TOKEN, rate, refilled_at: now };
         self.0 = rates.into_iter().map(bucket).collect();
     }
 
     /// Whether the call is within all limits. A throttled call consumes no tokens.
-    pub(crate) fn admit(&mut self, action: &str, now: Now) -> bool {
+    pub(crate) fn admit(&mut self, action: &str, now: Uptime) -> bool {
         let applies = |rate: &Rate| rate.actions.iter().any(|pattern| matches(pattern, action));
         let mut buckets: Vec<&mut Bucket> =
             self.0.iter_mut().filter(|bucket| applies(&bucket.rate)).collect();
@@ -38,13 +38,13 @@ impl Rates {
 }
 
 impl Bucket {
-    fn fill(&mut self, now: Now) {
-        let passed = now.saturating_sub(self.filled);
-        let gained = u64::try_from(passed.as_micros()).unwrap_or(u64::MAX);
+    fn fill(&mut self, now: Uptime) {
+        let elapsed = now.saturating_sub(self.refilled_at);
+        let gained = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
         let gained = gained.saturating_mul(self.rate.per_second.into());
-        let full = u64::from(self.rate.burst) * TOKEN;
-        self.level = full.min(self.level.saturating_add(gained));
-        self.filled = now.max(self.filled);
+        let capacity = u64::from(self.rate.burst) * TOKEN;
+        self.level = capacity.min(self.level.saturating_add(gained));
+        self.refilled_at = now.max(self.refilled_at);
     }
 }
 
@@ -57,7 +57,7 @@ mod tests {
     #[test]
     fn bucket_allows_a_burst_then_the_refill_rate() {
         let mut rates = Rates::default();
-        rates.set(vec![Rate::of(&["elb:*"], 3, 2), Rate::of(&["elb:slow"], 1, 1)], Duration::ZERO);
+        rates.set(vec![Rate::new(&["elb:*"], 3, 2), Rate::new(&["elb:slow"], 1, 1)], Duration::ZERO);
         let mut admitted = |action: &str, ms| rates.admit(action, Duration::from_millis(ms));
         assert!(admitted("ec2:any", 0));
         assert!(admitted("elb:slow", 0) && !admitted("elb:slow", 0), "its own bucket is empty");
@@ -70,7 +70,7 @@ mod tests {
     #[test]
     fn parameter_reads_are_limited_to_40_per_second() {
         let mut rates = Rates::default();
-        rates.set(Rate::all_of_aws(), Duration::ZERO);
+        rates.set(Rate::aws_defaults(), Duration::ZERO);
         for second in 0..3 {
             let admitted = (0..100).filter(|_| rates.admit("ssm:GetParameter", Duration::from_secs(second)));
             assert_eq!(admitted.count(), 40);
@@ -80,7 +80,7 @@ mod tests {
     #[test]
     fn register_and_deregister_share_a_bucket() {
         let mut rates = Rates::default();
-        rates.set(Rate::all_of_aws(), Duration::ZERO);
+        rates.set(Rate::aws_defaults(), Duration::ZERO);
         let mut admitted = |action: &str, times: usize| {
             let action = format!("elasticloadbalancing:{action}");
             (0..times).filter(|_| rates.admit(&action, Duration::ZERO)).count()

@@ -57,9 +57,9 @@ impl Server {
         let control = control_socket.local_addr()?;
         let metadata = listen_for_metadata(&shared, options.metadata, None).await?;
         let state = shared.clone();
-        shared.tasks.listen(api_socket, move |request, from| api::answer(state.clone(), request, from));
+        shared.tasks.listen(api_socket, move |request, from| api::handle(state.clone(), request, from));
         let state = shared.clone();
-        shared.tasks.listen(control_socket, move |request, _| control::answer(state.clone(), request));
+        shared.tasks.listen(control_socket, move |request, _| control::handle(state.clone(), request));
         shared.tasks.spawn(shared.clone().tick());
         Ok(Self { shared, api, metadata, control })
     }
@@ -91,7 +91,7 @@ impl Server {
 
     /// Stops the listeners and health checks, and gives in-flight requests up to 2 s to finish.
     pub async fn shutdown(self) {
-        self.shared.tasks.end().await;
+        self.shared.tasks.shutdown().await;
     }
 }
 
@@ -110,18 +110,18 @@ pub(crate) async fn listen(
 ) -> io::Result<Result<ListenerView, ApiError>> {
     let socket = TcpListener::bind(address).await?;
     let address = socket.local_addr()?;
-    let created = shared.change(|cloud, _| {
+    let created = shared.update(|cloud, _| {
         let listener = cloud.make_listener(balancer, address, group)?;
         Ok((cloud.balancer(&listener.balancer)?.kind, listener.arn))
     });
     Ok(created.map(|(kind, arn)| {
         let state = shared.clone();
-        let owner = Arc::<str>::from(arn.as_str());
+        let listener_arn = Arc::<str>::from(arn.as_str());
         match kind {
             BalancerKind::Application => shared.tasks.listen(socket, move |request, from| {
-                forward::forward(state.clone(), owner.clone(), request, from)
+                forward::forward(state.clone(), listener_arn.clone(), request, from)
             }),
-            BalancerKind::Network => shared.tasks.spawn(nlb::serve(state, owner, socket)),
+            BalancerKind::Network => shared.tasks.spawn(nlb::serve(state, listener_arn, socket)),
         }
         ListenerView { arn, address }
     }))
@@ -138,6 +138,6 @@ pub(crate) async fn listen_for_metadata(
     let state = shared.clone();
     shared
         .tasks
-        .listen(socket, move |request, from| metadata::answer(state.clone(), owner.clone(), request, from));
+        .listen(socket, move |request, from| metadata::handle(state.clone(), owner.clone(), request, from));
     Ok(address)
 }

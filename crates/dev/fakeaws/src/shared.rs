@@ -10,13 +10,13 @@ use localbalancer::Tasks;
 
 use crate::{
     api_error::ApiError,
-    cloud::{Cloud, Failure, Member, Now, RegistrationId},
+    cloud::{Cloud, Failure, MemberId, RegistrationId, Uptime},
     faults::{Faults, matches},
     keys::Keys,
     metadata::Tokens,
-    plane::{Plane, health},
+    plane::{DataPlane, health},
     rates::Rates,
-    wire::{Act, CallCount, FaultKind, Settings},
+    wire::{CallCount, FaultKind, InstanceAction, Settings},
 };
 
 /// How long snapshots are kept for stale responses.
@@ -37,14 +37,14 @@ pub(crate) struct World {
     /// The current state of the account.
     cloud: Arc<Cloud>,
     /// Snapshots with their start times, oldest first.
-    history: VecDeque<(Now, Arc<Cloud>)>,
+    history: VecDeque<(Uptime, Arc<Cloud>)>,
     pub(crate) faults: Faults,
     pub(crate) rates: Rates,
     /// The IAM actions that roles may call. `None` allows all.
     pub(crate) allowed: Option<Vec<String>>,
     pub(crate) keys: Keys,
     pub(crate) tokens: Tokens,
-    pub(crate) plane: Plane,
+    pub(crate) plane: DataPlane,
     calls: BTreeMap<(String, String), CallCount>,
 }
 
@@ -61,7 +61,7 @@ impl Shared {
             allowed: None,
             keys: Keys::default(),
             tokens: Tokens::default(),
-            plane: Plane::default(),
+            plane: DataPlane::default(),
             calls: BTreeMap::new(),
         };
         Arc::new(Self { began: Instant::now(), world: Mutex::new(world), tasks: Tasks::default() })
@@ -80,41 +80,41 @@ impl Shared {
         let mut world = self.lock();
         if world.cloud.is_due(now) {
             let mut next = (*world.cloud).clone();
-            let gone = next.advance(now);
+            let removed = next.advance(now);
             world.replace(next, now);
-            world.cut(gone);
+            world.abort_requests(removed);
         }
         world.sample(now);
     }
 
-    pub(crate) fn now(&self) -> Now {
+    pub(crate) fn now(&self) -> Uptime {
         self.began.elapsed()
     }
 
-    /// The snapshot from `ago` before now, and that time.
-    pub(crate) fn as_of(&self, ago: Duration) -> (Arc<Cloud>, Now) {
+    /// The account's state as it was `ago` earlier, and the server's uptime at that moment.
+    pub(crate) fn as_of(&self, ago: Duration) -> (Arc<Cloud>, Uptime) {
         let now = self.now();
         let then = now.saturating_sub(ago);
         let world = self.lock();
-        let found = world.history.iter().rev().find(|(since, _)| *since <= then);
-        match found {
+        let snapshot = world.history.iter().rev().find(|(since, _)| *since <= then);
+        match snapshot {
             Some((_, cloud)) if !ago.is_zero() => (cloud.clone(), then),
             _ => (world.cloud.clone(), now),
         }
     }
 
-    /// Updates the state, unless `act` fails.
-    pub(crate) fn change<T>(
+    /// Updates the state, unless `mutate` fails.
+    pub(crate) fn update<T>(
         &self,
-        act: impl FnOnce(&mut Cloud, Now) -> Result<T, ApiError>,
+        mutate: impl FnOnce(&mut Cloud, Uptime) -> Result<T, ApiError>,
     ) -> Result<T, ApiError> {
         let now = self.now();
         let mut world = self.lock();
         let mut next = (*world.cloud).clone();
-        let done = act(&mut next, now)?;
+        let result = mutate(&mut next, now)?;
         world.replace(next, now);
         world.sample(now);
-        Ok(done)
+        Ok(result)
     }
 
     /// Registers targets, and begins to check their health.
@@ -123,7 +123,7 @@ impl Shared {
         arn: &str,
         targets: &[(String, Option<u16>)],
     ) -> Result<(), ApiError> {
-        let registrations = self.change(|cloud, now| cloud.register(arn, targets, now))?;
+        let registrations = self.update(|cloud, now| cloud.register(arn, targets, now))?;
         for registration_id in registrations {
             self.tasks.spawn(health::check(self.clone(), arn.to_owned(), registration_id));
         }
@@ -131,7 +131,7 @@ impl Shared {
     }
 
     /// Records a health check. `None` means that the target cannot be checked.
-    pub(crate) fn checked(
+    pub(crate) fn record_check(
         &self,
         arn: &str,
         registration_id: RegistrationId,
@@ -140,7 +140,7 @@ impl Shared {
         let now = self.now();
         let mut world = self.lock();
         let mut next = (*world.cloud).clone();
-        if next.checked(arn, registration_id, outcome, now) {
+        if next.record_check(arn, registration_id, outcome, now) {
             world.replace(next, now);
             world.sample(now);
         } else {
@@ -150,24 +150,24 @@ impl Shared {
     }
 
     /// Terminates, stops, starts or forgets an instance. A terminated instance's targets start draining.
-    pub(crate) fn act(&self, id: &str, act: Act) -> Result<(), ApiError> {
-        let gone = self.change(|cloud, now| {
-            cloud.act(id, act, now)?;
+    pub(crate) fn apply_action(&self, id: &str, act: InstanceAction) -> Result<(), ApiError> {
+        let removed = self.update(|cloud, now| {
+            cloud.apply_action(id, act, now)?;
             Ok(cloud.advance(now))
         })?;
-        self.lock().cut(gone);
+        self.lock().abort_requests(removed);
         Ok(())
     }
 
     /// Removes a target immediately, and aborts its requests.
     pub(crate) fn drop_target(&self, arn: &str, id: &str, port: u16) -> Result<(), ApiError> {
-        let gone = self.change(|cloud, _| cloud.drop_target(arn, id, port))?;
-        self.lock().cut(gone);
+        let removed = self.update(|cloud, _| cloud.drop_target(arn, id, port))?;
+        self.lock().abort_requests(removed);
         Ok(())
     }
 
     /// Counts a call, and returns the fault to apply. `is_expired` refers to the caller's credentials.
-    pub(crate) fn called(&self, action: &str, caller: &str, is_expired: bool) -> Option<FaultKind> {
+    pub(crate) fn record_call(&self, action: &str, caller: &str, is_expired: bool) -> Option<FaultKind> {
         let now = self.now();
         let mut world = self.lock();
         let fault = world.faults.take(action, caller, now);
@@ -188,7 +188,7 @@ impl Shared {
         if is_throttled { Some(FaultKind::Throttle) } else { fault }
     }
 
-    /// Whether roles may do this.
+    /// Whether callers with an IAM role may call `action`.
     pub(crate) fn is_allowed(&self, action: &str) -> bool {
         let world = self.lock();
         world.allowed.as_ref().is_none_or(|allowed| allowed.iter().any(|pattern| matches(pattern, action)))
@@ -213,11 +213,11 @@ impl World {
     }
 
     /// Borrows the account and the data plane together.
-    pub(crate) fn with_plane(&mut self) -> (&Cloud, &mut Plane) {
+    pub(crate) fn with_plane(&mut self) -> (&Cloud, &mut DataPlane) {
         (&self.cloud, &mut self.plane)
     }
 
-    fn replace(&mut self, next: Cloud, now: Now) {
+    fn replace(&mut self, next: Cloud, now: Uptime) {
         self.cloud = Arc::new(next);
         self.history.push_back((now, self.cloud.clone()));
         // Keep the snapshot that was current at the start of the retention period.
@@ -226,13 +226,13 @@ impl World {
         }
     }
 
-    fn sample(&mut self, now: Now) {
+    fn sample(&mut self, now: Uptime) {
         self.plane.sample(&self.cloud, now);
     }
 
-    fn cut(&mut self, gone: Vec<Member>) {
-        for member in gone {
-            self.plane.cut(member);
+    fn abort_requests(&mut self, removed: Vec<MemberId>) {
+        for member in removed {
+            self.plane.abort_requests(member);
         }
     }
 }

@@ -41,7 +41,8 @@ struct Parts {
     millis: u32,
 }
 
-/// The Gregorian calendar counts 146,097 days in 400 years; years are taken to begin in March, after the leap day.
+/// Splits a time into its UTC date and time of day. An era is the Gregorian cycle of 400 years, or 146,097 days.
+/// The calculation starts each year in March, so that the leap day comes last.
 fn parts(at: SystemTime) -> Parts {
     let since = at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or(Duration::ZERO);
     let days = since.as_secs() / 86_400;

@@ -31,7 +31,7 @@ impl Xml {
     }
 
     /// Writes a text element, unless `text` is `None`.
-    pub(crate) fn maybe(&mut self, name: &str, text: Option<impl Display>) {
+    pub(crate) fn optional_leaf(&mut self, name: &str, text: Option<impl Display>) {
         if let Some(text) = text {
             self.leaf(name, text);
         }
@@ -46,8 +46,8 @@ impl Xml {
         mut inner: impl FnMut(&mut Self, T),
     ) {
         self.node(name, |xml| {
-            for each in items {
-                xml.node(item, |xml| inner(xml, each));
+            for value in items {
+                xml.node(item, |xml| inner(xml, value));
             }
         });
     }
@@ -61,7 +61,7 @@ mod tests {
     fn writer_escapes_text_and_omits_missing_values() {
         let document = Xml::document("A", "urn:x", |xml| {
             xml.leaf("B", "1 < 2 & \"3\"");
-            xml.maybe("C", None::<u8>);
+            xml.optional_leaf("C", None::<u8>);
             xml.list("D", "item", [1, 2], |xml, number| xml.leaf("N", number));
         });
         let expected = "<A xmlns=\"urn:x\"><B>1 &lt; 2 &amp; &quot;3&quot;</B><D><item><N>1</N></item><item><N>2</N></item></D></A>";

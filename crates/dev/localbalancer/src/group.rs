@@ -11,7 +11,7 @@ use ports::Target;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    proxy::{End, Route},
+    proxy::{RequestOutcome, Route},
     wire::{Change, Counters, GroupOptions, TargetState, TargetView},
 };
 
@@ -42,7 +42,7 @@ struct Member {
     passed: u32,
     failed: u32,
     in_flight: u32,
-    cut: CancellationToken,
+    abort: CancellationToken,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -108,8 +108,8 @@ impl Group {
         } else {
             let id = MemberId(id);
             let phase = Phase::Initial;
-            let cut = CancellationToken::new();
-            self.members.push(Member { id, epoch, target, phase, passed: 0, failed: 0, in_flight: 0, cut });
+            let abort = CancellationToken::new();
+            self.members.push(Member { id, epoch, target, phase, passed: 0, failed: 0, in_flight: 0, abort });
         }
         self.pending_changes.push((host, TargetState::Initial));
         Some(epoch)
@@ -185,27 +185,27 @@ impl Group {
         member.in_flight += 1;
         Some(Pick {
             member: member.id,
-            route: Route { address: member.target.address, cut: member.cut.clone() },
+            route: Route { address: member.target.address, abort: member.abort.clone() },
         })
     }
 
     /// Records the outcome of a request from [`Group::pick`].
-    pub(crate) fn finish_request(&mut self, id: MemberId, end: End) {
-        let counter = match end {
-            End::Completed => &mut self.counters.completed,
-            End::Unreachable => &mut self.counters.unreachable,
-            End::NoAnswer => &mut self.counters.no_answer,
-            End::BrokenAnswer => &mut self.counters.broken_answer,
-            End::Cut => &mut self.counters.cut,
-            End::CallerGone => &mut self.counters.caller_gone,
+    pub(crate) fn finish_request(&mut self, id: MemberId, outcome: RequestOutcome) {
+        let counter = match outcome {
+            RequestOutcome::Completed => &mut self.counters.completed,
+            RequestOutcome::Unreachable => &mut self.counters.unreachable,
+            RequestOutcome::NoAnswer => &mut self.counters.no_answer,
+            RequestOutcome::BrokenAnswer => &mut self.counters.broken_answer,
+            RequestOutcome::Aborted => &mut self.counters.cut,
+            RequestOutcome::CallerGone => &mut self.counters.caller_gone,
         };
         *counter += 1;
         let Some(index) = self.members.iter().position(|member| member.id == id) else { return };
         let member = &mut self.members[index];
         member.in_flight -= 1;
         if member.in_flight == 0 && !self.options.drains_in_full && member.phase == Phase::Draining {
-            let gone = self.members.remove(index);
-            self.pending_changes.push((gone.target.host, TargetState::Absent));
+            let removed = self.members.remove(index);
+            self.pending_changes.push((removed.target.host, TargetState::Absent));
         }
     }
 
@@ -233,17 +233,17 @@ impl Group {
         self.last_id
     }
 
-    fn remove_where(&mut self, gone: impl Fn(&Member) -> bool) {
-        for member in self.members.extract_if(.., |member| gone(member)) {
-            member.cut.cancel();
+    fn remove_where(&mut self, predicate: impl Fn(&Member) -> bool) {
+        for member in self.members.extract_if(.., |member| predicate(member)) {
+            member.abort.cancel();
             self.pending_changes.push((member.target.host, TargetState::Absent));
         }
         self.count_in_service();
     }
 
     fn count_in_service(&mut self) {
-        let now = self.members.iter().filter(|member| member.phase == Phase::InService).count();
-        self.counters.in_service = u32::try_from(now).unwrap_or(u32::MAX);
+        let count = self.members.iter().filter(|member| member.phase == Phase::InService).count();
+        self.counters.in_service = u32::try_from(count).unwrap_or(u32::MAX);
         self.counters.in_service_min = self.counters.in_service_min.min(self.counters.in_service);
     }
 }

@@ -39,12 +39,12 @@ const HOP_BY_HOP: [HeaderName; 7] =
 pub struct Route {
     pub address: SocketAddr,
     /// Cancelled when the target is removed while the request is in flight.
-    pub cut: CancellationToken,
+    pub abort: CancellationToken,
 }
 
 /// The outcome of a forwarded request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum End {
+pub enum RequestOutcome {
     /// The whole response was forwarded, with any status.
     Completed,
     /// The connection to the target failed.
@@ -54,31 +54,31 @@ pub enum End {
     /// The target disconnected during the response body.
     BrokenAnswer,
     /// Still in flight when the target was removed.
-    Cut,
+    Aborted,
     /// The caller disconnected.
     CallerGone,
 }
 
 /// Tracks an in-flight request. Dropping it early reports that the caller disconnected.
-pub struct InFlight(Option<Box<dyn FnOnce(End) + Send>>);
+pub struct InFlight(Option<Box<dyn FnOnce(RequestOutcome) + Send>>);
 
 impl InFlight {
-    /// `ended` is called exactly once, with the outcome.
-    pub fn new(ended: impl FnOnce(End) + Send + 'static) -> Self {
-        Self(Some(Box::new(ended)))
+    /// `on_finish` is called exactly once, with the outcome.
+    pub fn new(on_finish: impl FnOnce(RequestOutcome) + Send + 'static) -> Self {
+        Self(Some(Box::new(on_finish)))
     }
 
     /// Reports the outcome. Later calls are ignored.
-    pub fn end(&mut self, end: End) {
-        if let Some(ended) = self.0.take() {
-            ended(end);
+    pub fn end(&mut self, outcome: RequestOutcome) {
+        if let Some(on_finish) = self.0.take() {
+            on_finish(outcome);
         }
     }
 }
 
 impl Drop for InFlight {
     fn drop(&mut self) {
-        self.end(End::CallerGone);
+        self.end(RequestOutcome::CallerGone);
     }
 }
 
@@ -90,12 +90,12 @@ impl fmt::Debug for InFlight {
 
 /// A response extension that distinguishes a target's responses from those that the balancer generates.
 #[derive(Debug, Clone, Copy)]
-pub struct Answered;
+pub struct FromTarget;
 
 /// Forwards a request and returns the target's response, or 502 if there is none.
-pub async fn pass<B>(
+pub async fn forward_request<B>(
     route: Route,
-    mut flight: InFlight,
+    mut in_flight: InFlight,
     request: Request<B>,
     caller: SocketAddr,
 ) -> Response<ResponseBody>
@@ -104,14 +104,14 @@ where
     B::Error: Into<BoxError>,
 {
     let result = tokio::select! {
-        () = route.cut.cancelled() => Err((End::Cut, "the target was removed")),
+        () = route.abort.cancelled() => Err((RequestOutcome::Aborted, "the target was removed")),
         result = send_to_target(route.address, request, caller) => result,
     };
     match result {
-        Ok(answer) => forward_response(answer, flight, route.cut),
-        Err((end, why)) => {
-            flight.end(end);
-            refuse(StatusCode::BAD_GATEWAY, why)
+        Ok(answer) => forward_response(answer, in_flight, route.abort),
+        Err((outcome, why)) => {
+            in_flight.end(outcome);
+            error_response(StatusCode::BAD_GATEWAY, why)
         }
     }
 }
@@ -120,7 +120,7 @@ async fn send_to_target<B>(
     address: SocketAddr,
     request: Request<B>,
     caller: SocketAddr,
-) -> Result<TargetResponse, (End, &'static str)>
+) -> Result<TargetResponse, (RequestOutcome, &'static str)>
 where
     B: Body<Data = Bytes> + Send + 'static,
     B::Error: Into<BoxError>,
@@ -136,35 +136,37 @@ where
     http::send(address, Request::from_parts(head, body)).await.map_err(|error| {
         tracing::debug!(target = %address, error = %ports::fault::Chain(&error), "no answer");
         match error {
-            SendError::Connect(_) => (End::Unreachable, "the target cannot be reached"),
-            SendError::Exchange(_) => (End::NoAnswer, "the target closed the connection before it answered"),
+            SendError::Connect(_) => (RequestOutcome::Unreachable, "the target cannot be reached"),
+            SendError::Exchange(_) => {
+                (RequestOutcome::NoAnswer, "the target closed the connection before it answered")
+            }
         }
     })
 }
 
 fn forward_response(
     answer: TargetResponse,
-    mut flight: InFlight,
-    cut: CancellationToken,
+    mut in_flight: InFlight,
+    abort: CancellationToken,
 ) -> Response<ResponseBody> {
     let TargetResponse { response, connection } = answer;
     let (mut head, inner) = response.into_parts();
     head.version = Version::HTTP_11;
     strip_hop_by_hop(&mut head.headers);
-    head.extensions.insert(Answered);
+    head.extensions.insert(FromTarget);
     if inner.is_end_stream() {
-        flight.end(End::Completed);
+        in_flight.end(RequestOutcome::Completed);
     }
-    let cut = Box::pin(cut.cancelled_owned());
-    let body = ForwardedBody { inner, flight, cut, _connection: connection };
+    let abort = Box::pin(abort.cancelled_owned());
+    let body = ForwardedBody { inner, in_flight, abort, _connection: connection };
     Response::from_parts(head, body.boxed_unsync())
 }
 
 fn strip_hop_by_hop(headers: &mut HeaderMap) {
     let values = headers.get_all(CONNECTION).iter().filter_map(|value| value.to_str().ok());
     let names = values.flat_map(|value| value.split(','));
-    let named: Vec<HeaderName> = names.filter_map(|name| name.trim().parse().ok()).collect();
-    for name in HOP_BY_HOP.into_iter().chain(named) {
+    let connection_headers: Vec<HeaderName> = names.filter_map(|name| name.trim().parse().ok()).collect();
+    for name in HOP_BY_HOP.into_iter().chain(connection_headers) {
         headers.remove(name);
     }
     headers.remove("keep-alive");
@@ -172,7 +174,7 @@ fn strip_hop_by_hop(headers: &mut HeaderMap) {
 
 /// Builds a plain-text error response.
 #[must_use]
-pub fn refuse(status: StatusCode, why: &'static str) -> Response<ResponseBody> {
+pub fn error_response(status: StatusCode, why: &'static str) -> Response<ResponseBody> {
     let body = Full::new(Bytes::from(format!("{why}\n"))).map_err(|never| match never {});
     let mut response = Response::new(body.boxed_unsync());
     *response.status_mut() = status;
@@ -182,8 +184,8 @@ pub fn refuse(status: StatusCode, why: &'static str) -> Response<ResponseBody> {
 /// A response body that is being forwarded. The request is in flight until the body ends.
 struct ForwardedBody {
     inner: Incoming,
-    flight: InFlight,
-    cut: Pin<Box<WaitForCancellationFutureOwned>>,
+    in_flight: InFlight,
+    abort: Pin<Box<WaitForCancellationFutureOwned>>,
     /// Keeps the connection open until the body is dropped.
     _connection: AbortOnDropHandle<()>,
 }
@@ -197,16 +199,16 @@ impl Body for ForwardedBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let this = &mut *self;
-        if this.cut.as_mut().poll(cx).is_ready() {
-            this.flight.end(End::Cut);
+        if this.abort.as_mut().poll(cx).is_ready() {
+            this.in_flight.end(RequestOutcome::Aborted);
             return Poll::Ready(Some(Err("the target was removed".into())));
         }
         let frame = ready!(Pin::new(&mut this.inner).poll_frame(cx));
         match &frame {
-            Some(Err(_)) => this.flight.end(End::BrokenAnswer),
+            Some(Err(_)) => this.in_flight.end(RequestOutcome::BrokenAnswer),
             // Check `is_end_stream` now, because hyper may not poll again after the last frame.
             Some(Ok(_)) if !this.inner.is_end_stream() => (),
-            Some(Ok(_)) | None => this.flight.end(End::Completed),
+            Some(Ok(_)) | None => this.in_flight.end(RequestOutcome::Completed),
         }
         Poll::Ready(frame.map(|frame| frame.map_err(Into::into)))
     }

@@ -124,7 +124,7 @@ impl Server {
 
     /// Stops the listeners and health checks, and waits up to 2 s for in-flight requests.
     pub async fn shutdown(self) {
-        self.shared.tasks.end().await;
+        self.shared.tasks.shutdown().await;
     }
 }
 
@@ -141,10 +141,10 @@ async fn forward(
     caller: SocketAddr,
 ) -> Result<Response<ResponseBody>, Infallible> {
     let group = request.headers().get(GROUP_HEADER).and_then(|value| value.to_str().ok());
-    let Some((route, flight)) = shared.pick(group) else {
-        return Ok(proxy::refuse(StatusCode::SERVICE_UNAVAILABLE, "no target in service"));
+    let Some((route, in_flight)) = shared.pick(group) else {
+        return Ok(proxy::error_response(StatusCode::SERVICE_UNAVAILABLE, "no target in service"));
     };
-    Ok(proxy::pass(route, flight, request, caller).await)
+    Ok(proxy::forward_request(route, in_flight, request, caller).await)
 }
 
 /// Tracks a server's tasks for graceful shutdown.
@@ -198,7 +198,7 @@ impl Tasks {
     }
 
     /// Shuts down, and waits for all tasks to finish.
-    pub async fn end(&self) {
+    pub async fn shutdown(&self) {
         self.stop.cancel();
         self.running.close();
         self.running.wait().await;
@@ -221,14 +221,14 @@ where
             .timer(TokioTimer::new())
             .serve_connection(TokioIo::new(stream), service_fn(handler))
     );
-    let ended = tokio::select! {
-        ended = connection.as_mut() => ended,
+    let result = tokio::select! {
+        result = connection.as_mut() => result,
         () = stop.cancelled() => {
             connection.as_mut().graceful_shutdown();
             tokio::time::timeout(SHUTDOWN_GRACE, connection).await.unwrap_or(Ok(()))
         }
     };
-    if let Err(error) = ended {
+    if let Err(error) = result {
         tracing::debug!(error = %ports::fault::Chain(&error), "serve a connection");
     }
 }

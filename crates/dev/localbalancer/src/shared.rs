@@ -26,7 +26,7 @@ pub(crate) struct Shared {
 struct State {
     groups: BTreeMap<String, Group>,
     /// The group for requests without a group header.
-    first: Option<String>,
+    default_group: Option<String>,
     defaults: GroupOptions,
     faults: Faults,
 }
@@ -43,7 +43,8 @@ pub(crate) enum InjectedFault {
 
 impl Shared {
     pub(crate) fn new(defaults: GroupOptions) -> Self {
-        let state = State { groups: BTreeMap::new(), first: None, defaults, faults: Faults::default() };
+        let state =
+            State { groups: BTreeMap::new(), default_group: None, defaults, faults: Faults::default() };
         Self { state: Mutex::new(state), tasks: Tasks::default() }
     }
 
@@ -119,16 +120,16 @@ impl Shared {
     /// Consumes one injected fault. Also returns the delay to apply before the call.
     pub(crate) fn next_fault(&self) -> (InjectedFault, Duration) {
         let faults = &mut self.lock().faults;
-        let counted = [
+        let counters = [
             (&mut faults.throttle_calls, InjectedFault::Throttle),
             (&mut faults.error_calls, InjectedFault::Error),
             (&mut faults.refuse_calls, InjectedFault::Refuse),
             (&mut faults.lose_answers, InjectedFault::LoseAnswer),
         ];
-        let injected = counted.into_iter().find(|(left, _)| **left > 0).map_or(
+        let injected = counters.into_iter().find(|(remaining, _)| **remaining > 0).map_or(
             InjectedFault::Normal,
-            |(left, injected)| {
-                *left -= 1;
+            |(remaining, injected)| {
+                *remaining -= 1;
                 injected
             },
         );
@@ -151,15 +152,15 @@ impl Shared {
     /// Picks a target from `group`, which defaults to the first group created.
     pub(crate) fn pick(self: &Arc<Self>, group: Option<&str>) -> Option<(Route, InFlight)> {
         let mut state = self.lock();
-        let group = group.or(state.first.as_deref())?.to_owned();
+        let group = group.or(state.default_group.as_deref())?.to_owned();
         let Pick { member, route } = state.groups.get_mut(&group)?.pick()?;
         let shared = self.clone();
-        let flight = InFlight::new(move |end| {
+        let in_flight = InFlight::new(move |end| {
             if let Some(members) = shared.lock().groups.get_mut(&group) {
                 members.update(|members| members.finish_request(member, end));
             }
         });
-        Some((route, flight))
+        Some((route, in_flight))
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -168,18 +169,18 @@ impl Shared {
 }
 
 impl Group {
-    /// Runs `act` and timestamps the resulting state changes.
-    fn update<T>(&mut self, act: impl FnOnce(&mut Self) -> T) -> T {
-        let done = act(self);
+    /// Runs `mutate` and timestamps the resulting state changes.
+    fn update<T>(&mut self, mutate: impl FnOnce(&mut Self) -> T) -> T {
+        let result = mutate(self);
         self.stamp(SystemTime::now());
-        done
+        result
     }
 }
 
 impl State {
     /// Returns the named group, creating it if necessary.
     fn group(&mut self, name: &str) -> &mut Group {
-        self.first.get_or_insert_with(|| name.to_owned());
+        self.default_group.get_or_insert_with(|| name.to_owned());
         self.groups.entry(name.to_owned()).or_insert_with(|| Group::new(self.defaults.clone()))
     }
 }

@@ -6,7 +6,7 @@ use std::{fs, sync::Arc, time::Duration};
 use model::{
     Fence, HostId, Policy, Release, Revision, ServiceName, Timestamp,
     fleet::{
-        Act, Availability, Cause, Command, Declaration, Enrolment, Fleet, PhaseKind, Report, Request,
+        Availability, Cause, Command, Declaration, Enrolment, Fleet, Mutation, PhaseKind, Report, Request,
         RolloutPhase, SUPPORTED_LEVEL,
     },
     planner::{Sightings, plan},
@@ -68,39 +68,39 @@ impl Fixture {
             backs_up: false,
         };
         let declares = self.services.iter().map(|service| (service.clone(), declaration.clone())).collect();
-        self.apply(Act::Enrol(Enrolment {
+        self.apply(Mutation::Enrol(Enrolment {
             host: host.clone(),
             state: format!("state of {host}"),
             address: "127.0.0.1:1".parse().unwrap(),
             zone: None,
             declares,
             level: SUPPORTED_LEVEL,
-            obeyed: None,
+            ledger_incarnation: None,
             migrated: Default::default(),
             migrated_before: Default::default(),
             holdings: Default::default(),
             system: None,
         }));
-        self.sightings.hear(host, self.now);
+        self.sightings.record_report(host, self.now);
     }
 
-    fn apply(&mut self, act: Act) {
+    fn apply(&mut self, mutation: Mutation) {
         self.entries += 1;
-        let command = Command { proposer: "bench".into(), sequence: self.entries, at: WallTime(0), act };
+        let command = Command { proposer: "bench".into(), sequence: self.entries, at: WallTime(0), mutation };
         let revision = Revision(self.fleet.revision.0 + 1);
         Arc::make_mut(&mut self.fleet).apply(revision, &command);
     }
 
     fn report(&mut self, host: &HostId, service: &ServiceName, report: Report) {
-        self.apply(Act::Report { host: host.clone(), service: service.clone(), report });
+        self.apply(Mutation::Report { host: host.clone(), service: service.clone(), report });
     }
 
     fn plan(&mut self) -> usize {
         self.sightings.observe(&self.fleet, self.now);
         let plan = plan(&self.fleet, &self.sightings, self.now);
-        let acts = plan.acts.len();
-        plan.acts.into_iter().for_each(|act| self.apply(act));
-        acts
+        let count = plan.mutations.len();
+        plan.mutations.into_iter().for_each(|mutation| self.apply(mutation));
+        count
     }
 
     /// Pushes a release and stages it on every host.
@@ -125,32 +125,34 @@ impl Fixture {
             provenance: Default::default(),
             options: Default::default(),
         };
-        self.apply(Act::Ask { service: service.clone(), by: Default::default(), request });
+        self.apply(Mutation::Request { service: service.clone(), by: Default::default(), request });
         for host in self.fleet.hosts.keys().cloned().collect::<Vec<_>>() {
             self.report(&host, service, Report::Staged { release: release.id.clone() });
         }
     }
 
-    fn busy(&self, service: &ServiceName) -> Vec<(HostId, Fence)> {
-        let busy = self.fleet.declaring(service);
-        busy.filter_map(|(host, host_service)| Some((host.clone(), host_service.change.as_ref()?.fence)))
+    fn changing_hosts(&self, service: &ServiceName) -> Vec<(HostId, Fence)> {
+        let hosts = self.fleet.hosts_declaring(service);
+        hosts
+            .filter_map(|(host, host_service)| Some((host.clone(), host_service.change.as_ref()?.fence)))
             .collect()
     }
 
-    /// Plans until nothing more is granted, and advances each granted host to its soak. Returns whether there was any.
+    /// Plans until nothing more is granted, and advances each granted host to its soak. Returns whether any host had a
+    /// grant.
     fn advance_to_soak(&mut self, service: &ServiceName) -> bool {
         while self.plan() > 0 {}
-        let busy = self.busy(service);
+        let changing_hosts = self.changing_hosts(service);
         for (from, to) in STEPS {
-            for (host, fence) in &busy {
-                self.report(host, service, Report::Moved { fence: *fence, from, to, reason: None });
+            for (host, fence) in &changing_hosts {
+                self.report(host, service, Report::PhaseChanged { fence: *fence, from, to, reason: None });
             }
         }
-        !busy.is_empty()
+        !changing_hosts.is_empty()
     }
 
     fn finish_changes(&mut self, service: &ServiceName) {
-        for (host, fence) in self.busy(service) {
+        for (host, fence) in self.changing_hosts(service) {
             self.report(&host, service, Report::Changed { fence });
         }
     }
@@ -170,7 +172,7 @@ impl Fixture {
         mean(|| {
             self.sightings.observe(&self.fleet, self.now);
             let planned = plan(&self.fleet, &self.sightings, self.now);
-            self.sightings.time(&planned.holds, self.now);
+            self.sightings.time_holds(&planned.holds, self.now);
         })
     }
 
@@ -178,14 +180,14 @@ impl Fixture {
     fn apply_time(&mut self) -> Duration {
         let hosts: Vec<HostId> = self.fleet.hosts.keys().cloned().collect();
         let service = self.services[0].clone();
-        let mut turn = 0;
+        let mut iteration = 0;
         mean(|| {
-            let host = &hosts[turn / 2 % hosts.len()];
-            let availability = [Availability::Out, Availability::In][turn % 2];
-            turn += 1;
-            let cause = Cause::Surroundings;
+            let host = &hosts[iteration / 2 % hosts.len()];
+            let availability = [Availability::Out, Availability::In][iteration % 2];
+            iteration += 1;
+            let cause = Cause::Infrastructure;
             let reason = "unplugged".into();
-            let report = Report::Availability { availability, cause, reason, tail: "".into(), of: None };
+            let report = Report::Availability { availability, cause, reason, tail: "".into(), release: None };
             let reader = self.fleet.clone();
             self.report(host, &service, report);
             drop(reader);
@@ -194,19 +196,19 @@ impl Fixture {
 }
 
 /// The mean CPU time of a call, independent of other load.
-fn mean(mut once: impl FnMut()) -> Duration {
-    once();
+fn mean(mut run: impl FnMut()) -> Duration {
+    run();
     let began = cpu_time();
     let mut runs = 0;
-    let mut more = MIN_RUNS;
+    let mut batch_size = MIN_RUNS;
     loop {
-        (0..more).for_each(|_| once());
-        runs += more;
+        (0..batch_size).for_each(|_| run());
+        runs += batch_size;
         let spent = cpu_time().saturating_sub(began);
         if spent >= MIN_CPU_TIME {
             return spent / runs;
         }
-        more = runs;
+        batch_size = runs;
     }
 }
 
@@ -232,10 +234,13 @@ fn main() {
         let state = serde_json::to_vec(&*fixture.fleet).unwrap().len();
         let all = fixture.services.clone();
         fixture.start_rollouts(&all[..1]);
-        let one = fixture.plan_time();
+        let one_rollout = fixture.plan_time();
         fixture.start_rollouts(&all[1..]);
-        let [idle, one, every, entry] = [idle, one, fixture.plan_time(), entry].map(ms);
+        let [idle, one_rollout, all_rollouts, entry] =
+            [idle, one_rollout, fixture.plan_time(), entry].map(ms);
         let state = state as f64 / 1e6;
-        println!("| {hosts} | {services} | {idle} ms | {one} ms | {every} ms | {entry} ms | {state:.2} MB |");
+        println!(
+            "| {hosts} | {services} | {idle} ms | {one_rollout} ms | {all_rollouts} ms | {entry} ms | {state:.2} MB |"
+        );
     }
 }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use model::{
     RolloutId,
-    fleet::{Act, Fleet, Refusal, Reply, RolloutPhase},
+    fleet::{Fleet, Mutation, Refusal, Reply, RolloutPhase},
 };
 
 pub(crate) use self::exceptions::{EXCEPTIONS, Exception};
@@ -55,44 +55,44 @@ impl Coverage {
     }
 
     /// Counts a log entry and its effects.
-    pub(crate) fn entry(&mut self, before: &Fleet, after: &Fleet, act: &Act, reply: &Reply) {
-        self.hit(Group::Command, command_label(act));
-        match act {
-            Act::Report { report, .. } => self.hit(Group::Report, report_label(report)),
-            Act::Ask { request, .. } => self.hit(Group::Request, request_label(request)),
+    pub(crate) fn record_entry(&mut self, before: &Fleet, after: &Fleet, mutation: &Mutation, reply: &Reply) {
+        self.hit(Group::Command, command_label(mutation));
+        match mutation {
+            Mutation::Report { report, .. } => self.hit(Group::Report, report_label(report)),
+            Mutation::Request { request, .. } => self.hit(Group::Request, request_label(request)),
             _ => {}
         }
         if let Reply::Refused(refusal) = reply {
-            self.refused(refusal);
+            self.record_refusal(refusal);
         }
-        if let (Act::Plan { steps, .. }, Reply::Planned(results)) = (act, reply) {
+        if let (Mutation::Plan { steps, .. }, Reply::Planned(results)) = (mutation, reply) {
             for (step, result) in steps.iter().zip(results) {
                 match result {
                     Ok(()) => self.hit(Group::Step, step_label(step)),
-                    Err(refusal) => self.refused(refusal),
+                    Err(refusal) => self.record_refusal(refusal),
                 }
             }
         }
-        let fresh = after.events.iter().rev().take_while(|event| before.revision < event.revision);
-        let mut moved: Vec<_> = fresh.filter_map(|event| event.rollout).collect();
-        moved.sort();
-        moved.dedup();
-        for id in moved {
-            if let (was, Some(phase)) = (phase(before, id), phase(after, id))
-                && was != Some(phase)
+        let new_events = after.events.iter().rev().take_while(|event| before.revision < event.revision);
+        let mut rollout_ids: Vec<_> = new_events.filter_map(|event| event.rollout).collect();
+        rollout_ids.sort();
+        rollout_ids.dedup();
+        for id in rollout_ids {
+            if let (previous, Some(phase)) = (phase(before, id), phase(after, id))
+                && previous != Some(phase)
             {
-                self.phase(phase);
+                self.record_phase(phase);
             }
         }
     }
 
-    fn refused(&mut self, refusal: &Refusal) {
+    fn record_refusal(&mut self, refusal: &Refusal) {
         self.hit(Group::Refusal, refusal_label(refusal));
     }
 
-    fn phase(&mut self, phase: &RolloutPhase) {
-        self.hit(Group::Rollout, rollout_label(phase));
-        match phase {
+    fn record_phase(&mut self, new_phase: &RolloutPhase) {
+        self.hit(Group::Rollout, rollout_label(new_phase));
+        match new_phase {
             RolloutPhase::Halted { why, .. } => self.hit(Group::Halt, halt_label(why)),
             RolloutPhase::Ended { outcome } => self.hit(Group::Outcome, outcome_label(outcome)),
             _ => {}
@@ -100,7 +100,7 @@ impl Coverage {
     }
 
     /// Adds the counts of another run.
-    pub(crate) fn add(&mut self, other: &Self) {
+    pub(crate) fn merge(&mut self, other: &Self) {
         for (key, count) in &other.counts {
             *self.counts.entry(*key).or_default() += count;
         }
@@ -122,11 +122,11 @@ impl Coverage {
     pub(crate) fn gaps(&self, all: Names) -> Vec<String> {
         let known: Vec<(Group, &str)> =
             all.iter().flat_map(|(group, names)| names.iter().map(|name| (*group, *name))).collect();
-        let excused = |key: (Group, &str)| {
+        let is_exempt = |key: (Group, &str)| {
             matches!(key.0, Group::Rare | Group::Exception)
                 || UNMET.iter().any(|(group, name, _)| (*group, *name) == key)
         };
-        let unmet = known.iter().filter(|key| self.count(**key) == 0 && !excused(**key));
+        let unmet = known.iter().filter(|key| self.count(**key) == 0 && !is_exempt(**key));
         let unlisted = self.counts.keys().filter(|key| !known.contains(key));
         unmet
             .map(|(group, name)| format!("never hit: {} {name:?}", group.label()))

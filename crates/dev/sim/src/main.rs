@@ -116,7 +116,7 @@ impl Arguments {
         let scenario = if self.fast { scenario.with_fast_rollouts() } else { scenario };
         let scenario = if self.cron { scenario.with_jobs() } else { scenario };
         match &self.items {
-            Some(items) => scenario.only(items),
+            Some(items) => scenario.with_only_items(items),
             None => scenario,
         }
     }
@@ -140,7 +140,7 @@ fn main() -> ExitCode {
         });
     }
     if let Some(hosts) = arguments.rate {
-        return rate(hosts);
+        return measure_rate(hosts);
     }
     search(&arguments)
 }
@@ -163,13 +163,17 @@ fn print_trace(result: RunResult) -> ExitCode {
             ExitCode::FAILURE
         }
         None => {
-            println!("all promises were kept; {} rollouts in {} s", result.rollouts, result.lasted / 1000);
+            println!(
+                "all promises were kept; {} rollouts in {} s",
+                result.rollouts,
+                result.duration_ms / 1000
+            );
             ExitCode::SUCCESS
         }
     }
 }
 
-fn rate(hosts: usize) -> ExitCode {
+fn measure_rate(hosts: usize) -> ExitCode {
     let began = Instant::now();
     let cpu_before = cpu_time();
     let mut rollouts = 0;
@@ -213,7 +217,7 @@ fn cpu_time() -> Option<Duration> {
 /// The combined results of all workers.
 #[derive(Default)]
 struct Totals {
-    played: u64,
+    seeds_run: u64,
     coverage: Coverage,
     rollouts: u64,
     violation: Option<(u64, Violation)>,
@@ -228,9 +232,9 @@ fn search(arguments: &Arguments) -> ExitCode {
     let began = Instant::now();
     std::thread::scope(|scope| {
         for _ in 0..jobs {
-            scope.spawn(|| work(&next, end, arguments, &totals));
+            scope.spawn(|| run_worker(&next, end, arguments, &totals));
         }
-        progress(&next, arguments.from, end, began, &totals);
+        print_progress(&next, arguments.from, end, began, &totals);
     });
     let totals = totals.into_inner().unwrap_or_else(PoisonError::into_inner);
     let names = if arguments.gates {
@@ -249,9 +253,9 @@ fn search(arguments: &Arguments) -> ExitCode {
     }
     match totals.violation {
         None => {
-            let played = totals.played;
+            let seeds_run = totals.seeds_run;
             println!(
-                "sim: {played} seeds, {} rollouts, no promise broken, {} s",
+                "sim: {seeds_run} seeds, {} rollouts, no promise broken, {} s",
                 totals.rollouts,
                 began.elapsed().as_secs()
             );
@@ -261,7 +265,7 @@ fn search(arguments: &Arguments) -> ExitCode {
                 coverage::MIN_SEEDS
             };
             if arguments.coverage {
-                check_coverage(&totals.coverage, names, played >= min_seeds)
+                check_coverage(&totals.coverage, names, seeds_run >= min_seeds)
             } else {
                 ExitCode::SUCCESS
             }
@@ -273,14 +277,14 @@ fn search(arguments: &Arguments) -> ExitCode {
     }
 }
 
-/// Prints the coverage gaps. They are a failure only if enough seeds were played.
-fn check_coverage(coverage: &Coverage, names: coverage::Names, is_enough: bool) -> ExitCode {
+/// Prints the coverage gaps. They are a failure only if enough seeds were run.
+fn check_coverage(coverage: &Coverage, names: coverage::Names, has_enough_seeds: bool) -> ExitCode {
     let gaps = coverage.gaps(names);
     gaps.iter().for_each(|gap| println!("{gap}"));
-    if gaps.is_empty() || !is_enough { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if gaps.is_empty() || !has_enough_seeds { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn work(next: &AtomicU64, end: u64, arguments: &Arguments, totals: &Mutex<Totals>) {
+fn run_worker(next: &AtomicU64, end: u64, arguments: &Arguments, totals: &Mutex<Totals>) {
     loop {
         let seed = next.fetch_add(1, Ordering::Relaxed);
         if seed >= end {
@@ -289,11 +293,11 @@ fn work(next: &AtomicU64, end: u64, arguments: &Arguments, totals: &Mutex<Totals
         if arguments.databases && Scenario::draw(seed).database.is_none() {
             continue;
         }
-        let result = play_seed(seed, arguments);
+        let result = run_seed(seed, arguments);
         let mut totals = totals.lock().unwrap_or_else(PoisonError::into_inner);
-        totals.coverage.add(&result.coverage);
+        totals.coverage.merge(&result.coverage);
         totals.rollouts += result.rollouts;
-        totals.played += 1;
+        totals.seeds_run += 1;
         let Some(violation) = result.violation else { continue };
         if arguments.keep_going {
             println!(
@@ -310,16 +314,16 @@ fn work(next: &AtomicU64, end: u64, arguments: &Arguments, totals: &Mutex<Totals
     }
 }
 
-/// Plays one seed, and turns a panic into a violation.
-fn play_seed(seed: u64, arguments: &Arguments) -> RunResult {
-    let play = || {
+/// Runs one seed, and turns a panic into a violation.
+fn run_seed(seed: u64, arguments: &Arguments) -> RunResult {
+    let simulate = || {
         if arguments.systems {
             system::run(seed, arguments.gates, false)
         } else {
             world::run(&arguments.scenario(seed), false)
         }
     };
-    std::panic::catch_unwind(play).unwrap_or_else(|cause| {
+    std::panic::catch_unwind(simulate).unwrap_or_else(|cause| {
         let text = cause.downcast_ref::<String>().cloned();
         let text = text.or_else(|| cause.downcast_ref::<&str>().map(|text| (*text).to_owned()));
         RunResult {
@@ -328,23 +332,23 @@ fn play_seed(seed: u64, arguments: &Arguments) -> RunResult {
             rollouts: 0,
             entries: 0,
             events: 0,
-            lasted: 0,
+            duration_ms: 0,
             trace: Vec::new(),
             log: Vec::new(),
         }
     })
 }
 
-fn progress(next: &AtomicU64, from: u64, end: u64, began: Instant, totals: &Mutex<Totals>) {
+fn print_progress(next: &AtomicU64, from: u64, end: u64, began: Instant, totals: &Mutex<Totals>) {
     let mut last_printed = Instant::now();
     while next.load(Ordering::Relaxed) < end {
         std::thread::sleep(Duration::from_millis(50));
         if last_printed.elapsed() >= PROGRESS_INTERVAL {
             last_printed = Instant::now();
             let rollouts = totals.lock().unwrap_or_else(PoisonError::into_inner).rollouts;
-            let at = next.load(Ordering::Relaxed).min(end) - from;
+            let done = next.load(Ordering::Relaxed).min(end) - from;
             eprintln!(
-                "sim: {at} of {} seeds, {rollouts} rollouts, {} s",
+                "sim: {done} of {} seeds, {rollouts} rollouts, {} s",
                 end - from,
                 began.elapsed().as_secs()
             );
@@ -382,10 +386,10 @@ fn report(seed: u64, violation: &Violation, arguments: &Arguments) {
     let scenario = arguments.scenario(seed);
     let (items, _) = shrink::shrink(&scenario, violation.promise);
     for item in &items {
-        let (at, what) = &scenario.items[*item];
-        println!("  {:>6}.{:03} s  ({item}) {what:?}", at / 1000, at % 1000);
+        let (at, event) = &scenario.items[*item];
+        println!("  {:>6}.{:03} s  ({item}) {event:?}", at / 1000, at % 1000);
     }
     let items: Vec<String> = items.iter().map(ToString::to_string).collect();
-    let only = if items.is_empty() { String::new() } else { format!(" --items {}", items.join(",")) };
-    println!("to replay: cargo xtask sim{flag} --replay {seed}{only}");
+    let items_flag = if items.is_empty() { String::new() } else { format!(" --items {}", items.join(",")) };
+    println!("to replay: cargo xtask sim{flag} --replay {seed}{items_flag}");
 }

@@ -1,4 +1,4 @@
-//! A few seeds of each mode, and the seeds that have failed. `cargo xtask sim` plays long ranges.
+//! A few seeds of each mode, and the seeds that have failed. `cargo xtask sim` runs long ranges.
 
 use model::{
     Revision,
@@ -7,15 +7,15 @@ use model::{
 
 use super::*;
 
-/// Plays one seed, given the arguments of `cargo xtask sim`.
-fn play(line: &str) -> RunResult {
+/// Runs one seed, given the arguments of `cargo xtask sim`.
+fn simulate(line: &str) -> RunResult {
     let arguments = Arguments::parse_from(["sim"].into_iter().chain(line.split_whitespace()));
-    play_seed(arguments.replay.expect("missing --replay"), &arguments)
+    run_seed(arguments.replay.expect("missing --replay"), &arguments)
 }
 
 #[track_caller]
 fn assert_passes(line: &str) -> RunResult {
-    let result = play(line);
+    let result = simulate(line);
     if let Some(violation) = &result.violation {
         panic!("`cargo xtask sim {line}` breaks {}: {}", violation.promise, violation.text);
     }
@@ -29,41 +29,41 @@ fn assert_seeds_pass(mode: &str, seeds: u64) {
 }
 
 #[test]
-fn services_keep_their_promises() {
+fn service_seeds_pass() {
     assert_seeds_pass("", 20);
 }
 
 #[test]
-fn gated_services_keep_their_promises() {
+fn gated_service_seeds_pass() {
     assert_seeds_pass("--gates", 10);
 }
 
 #[test]
-fn fast_rollouts_keep_their_promises() {
+fn fast_rollout_seeds_pass() {
     assert_seeds_pass("--fast", 20);
 }
 
 #[test]
-fn jobs_keep_their_promises() {
+fn job_seeds_pass() {
     assert_seeds_pass("--cron", 20);
 }
 
 #[test]
-fn systems_keep_their_promises() {
+fn system_seeds_pass() {
     assert_seeds_pass("--systems", 20);
 }
 
 #[test]
-fn gated_systems_keep_their_promises() {
+fn gated_system_seeds_pass() {
     assert_seeds_pass("--systems --gates", 10);
 }
 
 #[test]
-fn advice_keeps_its_promises() {
+fn advice_seeds_pass() {
     assert_seeds_pass("--advice", 20);
 }
 
-/// A change to the simulator can renumber these seeds, so `model` also has a scenario for each.
+/// A change to the simulator can make these seeds generate other runs, so `model` also has a test for each case.
 #[test]
 fn advice_resolves_blocked_pushes() {
     for seed in [20_992, 511_005_541, 511_005_806, 511_009_049] {
@@ -106,7 +106,7 @@ fn pushes_with_different_secrets_share_a_downtime() {
         fleet.apply(Revision(fleet.revision.0 + 1), command);
         has_downtime_with_different_secrets(&fleet)
     });
-    assert!(covers_case, "`{line}` no longer plays this case; find another seed");
+    assert!(covers_case, "`{line}` no longer covers this case; find another seed");
 }
 
 fn has_downtime_with_different_secrets(fleet: &Fleet) -> bool {
@@ -121,7 +121,7 @@ fn listed_seeds_still_fail() {
     let lines = include_str!("../failing-seeds.txt").lines();
     for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let (promise, arguments) = line.split_once(": ").expect("the line should be `PROMISE: ARGUMENTS`");
-        let violation = play(arguments).violation.map(|violation| violation.promise);
+        let violation = simulate(arguments).violation.map(|violation| violation.promise);
         assert_eq!(
             violation,
             Some(promise),

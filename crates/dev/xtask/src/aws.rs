@@ -12,12 +12,12 @@ use crate::{
     verify::{Run, StepResult},
 };
 
-/// Compiles the clients in the background, during the step `extended`.
+/// Compiles the AWS clients in the background, during the step `extended`.
 pub(crate) fn compile_ahead(shell: &Shell) {
-    shell.build_ahead(&clients(shell));
+    shell.build_ahead(&build_clients_command(shell));
 }
 
-/// Lints the code behind the AWS features. Then tests the clients against fakeaws, and agents with them.
+/// Lints the code behind the AWS features. Then tests the AWS clients, and agents that use them, against fakeaws.
 pub(crate) fn check(shell: &Shell, run: &Run) -> Result<StepResult> {
     let linted = lints::with_aws(shell)?;
     if !linted.passed() {
@@ -25,11 +25,11 @@ pub(crate) fn check(shell: &Shell, run: &Run) -> Result<StepResult> {
     }
     let mut agents = shell.cargo(["build", "--locked", "--workspace", "--bins"]);
     agents.args(["--test", "aws", "--features", WITH_AWS]);
-    testing::check_suite(shell, &Runner::new(run), Suite::Aws, vec![clients(shell), agents])
+    testing::check_suite(shell, &Runner::new(run), Suite::Aws, vec![build_clients_command(shell), agents])
 }
 
-/// Builds the tests of the crate `aws`, and no binary: running tests may be using those.
-fn clients(shell: &Shell) -> Command {
+/// Builds the tests of the crate `aws`. It builds no binaries, because running tests may be using them.
+fn build_clients_command(shell: &Shell) -> Command {
     let mut command = shell.cargo(["build", "--locked", "--tests", "-p", "aws", "-p", features::CRATE]);
     command.args(["--features", WITH_AWS]);
     command

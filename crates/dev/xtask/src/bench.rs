@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 
 use crate::{build, images, lab, proxies, shell::Shell};
 
-/// The benchmarks' binary. It expects the others beside it.
+/// The benchmarks' binary. It expects the other binaries in its own directory.
 const BENCH: &str = "deployinator-bench";
 /// The packages whose binaries are needed.
 const PACKAGES: [&str; 5] = ["agent", "bench", "cli", "demo", "supervisor"];

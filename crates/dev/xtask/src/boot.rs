@@ -1,4 +1,5 @@
-//! The steps under qemu: `boot` for the guard's trial boots, and `guest` for the agent on Debian.
+//! The steps that run under qemu: `boot` tests the trial boots of system releases, and `guest` tests the agent on
+//! Debian.
 
 use std::process::Command;
 

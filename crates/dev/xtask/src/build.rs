@@ -10,7 +10,7 @@ use serde::Deserialize;
 
 use crate::shell::{Shell, describe};
 
-/// Builds all binaries of `packages`, and returns the path of `name`. See [`built`].
+/// Builds all binaries of `packages`, and returns the path of `name`. See [`build_binary`].
 pub(crate) fn executable(
     shell: &Shell,
     packages: &[&str],
@@ -19,7 +19,7 @@ pub(crate) fn executable(
 ) -> Result<Option<PathBuf>> {
     let mut command = shell.cargo(["build", "--quiet", "--bins", "--profile", profile]);
     command.args(packages.iter().flat_map(|package| ["-p", package]));
-    built(shell, command, name)
+    build_binary(shell, command, name)
 }
 
 /// The Cargo profile for release packages.
@@ -27,21 +27,22 @@ pub(crate) const DIST: &str = "dist";
 /// The features that enable the AWS SDK.
 pub(crate) const WITH_AWS: &str = "agent/aws,cli/aws";
 
-/// Builds all binaries of the workspace, as its tests are built, so that nothing is compiled twice.
+/// Builds all binaries of the workspace, and returns the path of `name`. The build has the same features as the tests,
+/// so that nothing is compiled twice.
 pub(crate) fn executable_of_workspace(shell: &Shell, name: &str) -> Result<Option<PathBuf>> {
-    built(shell, shell.cargo(["build", "--quiet", "--locked", "--workspace", "--bins"]), name)
+    build_binary(shell, shell.cargo(["build", "--quiet", "--locked", "--workspace", "--bins"]), name)
 }
 
 /// Runs a build and returns the path of the binary `name`, or `None` if Cargo failed and printed its errors.
-pub(crate) fn built(shell: &Shell, mut command: Command, name: &str) -> Result<Option<PathBuf>> {
+pub(crate) fn build_binary(shell: &Shell, mut command: Command, name: &str) -> Result<Option<PathBuf>> {
     command.arg("--message-format=json-render-diagnostics").stderr(Stdio::inherit());
-    let what = describe(&command);
-    let output = shell.compiling(|| command.output()).with_context(|| format!("start {what}"))?;
+    let description = describe(&command);
+    let output = shell.time_compile(|| command.output()).with_context(|| format!("start {description}"))?;
     if !output.status.success() {
         return Ok(None);
     }
     let binary = find(&String::from_utf8_lossy(&output.stdout), name);
-    ensure!(binary.is_some(), "{what}: produced no binary named {name}");
+    ensure!(binary.is_some(), "{description}: produced no binary named {name}");
     Ok(binary)
 }
 

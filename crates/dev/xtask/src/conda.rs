@@ -32,9 +32,9 @@ impl Conda {
         let mut command = Command::new(program);
         command.args(["create", "--yes", "--quiet", "--override-channels", "--channel", "conda-forge"]);
         command.arg("--prefix").arg(folder).args(packages).stdin(Stdio::null());
-        let what = describe(&command);
-        let ran = shell.run(command)?;
-        ensure!(ran.succeeded, "{what}\n{}", ran.unprinted_output);
+        let description = describe(&command);
+        let result = shell.run(command)?;
+        ensure!(result.succeeded, "{description}\n{}", result.unprinted_output);
         Ok(())
     }
 }

@@ -34,11 +34,11 @@ pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
     let Some(command) = command(shell)? else {
         return Ok(StepResult::Failed { report: "the build failed; see above".to_owned() });
     };
-    let ran = shell.run(command)?;
-    if !ran.succeeded {
-        return Ok(StepResult::Failed { report: ran.unprinted_output });
+    let result = shell.run(command)?;
+    if !result.succeeded {
+        return Ok(StepResult::Failed { report: result.unprinted_output });
     }
-    Ok(StepResult::Passed { notes: ran.output.lines().last().map(str::to_owned).into_iter().collect() })
+    Ok(StepResult::Passed { notes: result.output.lines().last().map(str::to_owned).into_iter().collect() })
 }
 
 /// Installs Python if it is missing.

@@ -30,7 +30,7 @@ pub(crate) fn demo(shell: &Shell, release: bool, args: &[OsString]) -> Result<Ex
     } else {
         eprintln!("cargo demo: building; the first time takes minutes");
     }
-    let Some(binary) = build::built(shell, command, DEMO)? else {
+    let Some(binary) = build::build_binary(shell, command, DEMO)? else {
         return Ok(ExitCode::FAILURE);
     };
     // Keep the caller's working directory, so that relative paths in the arguments work.

@@ -16,7 +16,7 @@ use crate::{
 pub(crate) const CRATE: &str = "features";
 pub(crate) const MANIFEST: &str = "crates/dev/features/Cargo.toml";
 
-/// The smallest build, of [`CRATE`] alone, has the same features as the largest.
+/// Checks that dependencies get the same features in a build of [`CRATE`] alone as in the whole workspace with AWS.
 pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
     let tree = |packages: &[&str]| {
         let mut command = shell.cargo(["tree", "--locked", "--prefix", "none", "--format", "{p}|{f}"]);
@@ -34,7 +34,10 @@ fn differences(smallest: &str, largest: &str) -> Vec<Problem> {
     let is_shared = |name| smallest.iter().any(|(known, _)| *known == name);
     let differing = largest.difference(&smallest).filter(|(name, _)| is_shared(*name));
     let problem = |(name, features): &(&str, &str)| {
-        Problem::of(MANIFEST, format!("some builds give {name} the features {features}: enable them here"))
+        Problem::in_file(
+            MANIFEST,
+            format!("some builds give {name} the features {features}: enable them here"),
+        )
     };
     differing.map(problem).collect()
 }

@@ -22,6 +22,6 @@ pub(crate) fn fix(shell: &Shell) -> Result<ExitCode> {
             return Ok(ExitCode::FAILURE);
         }
     }
-    installed::lock(shell)?;
+    installed::regenerate_lock(shell)?;
     Ok(ExitCode::SUCCESS)
 }

@@ -35,7 +35,7 @@ pub(crate) fn debian_root(shell: &Shell) -> Result<PathBuf> {
     if draft.exists() {
         fs::remove_dir_all(&draft).with_context(|| format!("remove {}", draft.display()))?;
     }
-    // Its own mount namespace, so that an interrupted run leaves no mount behind.
+    // Use a separate mount namespace, so that an interrupted run leaves no mount behind.
     let mut debootstrap = Command::new("unshare");
     debootstrap.args([
         "--mount",

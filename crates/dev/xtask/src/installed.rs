@@ -24,13 +24,13 @@ const SHARED_KEYS: [(&[&str], &[&str]); 5] = [
 ];
 
 pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
-    let ran = shell.run(resolve(shell, true))?;
-    if !ran.succeeded {
+    let result = shell.run(resolve(shell, true))?;
+    if !result.succeeded {
         let text = format!(
             "does not match the manifests; `cargo xtask fix` regenerates it\n{}",
-            ran.output.trim_end()
+            result.output.trim_end()
         );
-        return Ok(StepResult::from_problems(vec![Problem::of(LOCK, text)]));
+        return Ok(StepResult::from_problems(vec![Problem::in_file(LOCK, text)]));
     }
     let read = |path: &str| -> Result<Table> {
         let text = fs::read_to_string(shell.root().join(path)).with_context(|| format!("read {path}"))?;
@@ -42,13 +42,13 @@ pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
 }
 
 /// Regenerates the package's lock file from the workspace's.
-pub(crate) fn lock(shell: &Shell) -> Result<()> {
+pub(crate) fn regenerate_lock(shell: &Shell) -> Result<()> {
     let copied = fs::copy(shell.root().join("Cargo.lock"), shell.root().join(LOCK));
     copied.with_context(|| format!("copy Cargo.lock to {LOCK}"))?;
     let command = resolve(shell, false);
-    let what = describe(&command);
-    let ran = shell.run(command)?;
-    ensure!(ran.succeeded, "{what}\n{}", ran.unprinted_output);
+    let command_line = describe(&command);
+    let result = shell.run(command)?;
+    ensure!(result.succeeded, "{command_line}\n{}", result.unprinted_output);
     Ok(())
 }
 
@@ -64,12 +64,17 @@ fn resolve(shell: &Shell, locked: bool) -> Command {
 fn compare_manifests(workspace: Table, package: Table) -> Vec<Problem> {
     let workspace = Value::Table(workspace);
     let package = Value::Table(package);
-    let at = |value: &Value, keys: &[&str]| {
+    let lookup = |value: &Value, keys: &[&str]| {
         keys.iter().try_fold(value.clone(), |value, key| value.get(*key).cloned())
     };
-    let mismatched = SHARED_KEYS.iter().filter(|(ours, theirs)| at(&workspace, ours) != at(&package, theirs));
-    let problem = |(ours, theirs): &(&[&str], &[&str])| {
-        Problem::of(MANIFEST, format!("{} differs from {} in Cargo.toml", theirs.join("."), ours.join(".")))
+    let mismatched = SHARED_KEYS.iter().filter(|(workspace_key, package_key)| {
+        lookup(&workspace, workspace_key) != lookup(&package, package_key)
+    });
+    let problem = |(workspace_key, package_key): &(&[&str], &[&str])| {
+        Problem::in_file(
+            MANIFEST,
+            format!("{} differs from {} in Cargo.toml", package_key.join("."), workspace_key.join(".")),
+        )
     };
     mismatched.map(problem).collect()
 }
@@ -77,11 +82,11 @@ fn compare_manifests(workspace: Table, package: Table) -> Vec<Problem> {
 fn compare_locks(workspace: &Table, package: &Table) -> Option<Problem> {
     let tested = versions(workspace);
     let installed = versions(package);
-    // The package itself is in no other lock file.
+    // Skip the package `deployinator` itself, which the workspace's lock file does not have.
     let mismatched = installed.difference(&tested).filter(|name| !name.starts_with("deployinator "));
     let mismatched: Vec<&str> = mismatched.map(String::as_str).collect();
     let text = format!("{} not in Cargo.lock; `cargo xtask fix` regenerates the file", mismatched.join(", "));
-    (!mismatched.is_empty()).then(|| Problem::of(LOCK, text))
+    (!mismatched.is_empty()).then(|| Problem::in_file(LOCK, text))
 }
 
 fn versions(lock: &Table) -> BTreeSet<String> {

@@ -40,7 +40,7 @@ const WITH_CADDY: [&str; 6] = ["https::", LIFECYCLE, TUTORIAL, "images::", "clou
 /// The scenario whose hosts run Debian 13.
 const TUTORIAL: &str = "tutorial::";
 /// The time limit of a scenario; four times that with `--full`.
-const LIMIT: Duration = Duration::from_secs(20 * 60);
+const TIME_LIMIT: Duration = Duration::from_secs(20 * 60);
 /// The default concurrency. Scenarios mostly wait, so two cores can run three.
 const JOBS: NonZeroUsize = NonZeroUsize::new(3).unwrap();
 /// The prefix of output lines with measurements.
@@ -65,7 +65,7 @@ const UNSHARE: [&str; 11] = [
 pub(crate) enum Area {
     Setup,
     System,
-    /// Only these need the build with AWS.
+    /// Only these scenarios need the build with AWS.
     Aws,
 }
 
@@ -149,7 +149,7 @@ pub(crate) fn prepare() -> Result<()> {
 /// Runs the scenarios of one area once.
 pub(crate) fn check(shell: &Shell, run: &Run, area: Area) -> Result<StepResult> {
     let programs = build_scenarios(shell, "dev")?;
-    let problems = testing::not_built(shell.root(), Suite::Lab, &programs, &Tier::All)?;
+    let problems = testing::unbuilt_tests(shell.root(), Suite::Lab, &programs, &Tier::All)?;
     if !problems.is_empty() {
         return Ok(StepResult::from_problems(problems));
     }
@@ -160,11 +160,12 @@ pub(crate) fn check(shell: &Shell, run: &Run, area: Area) -> Result<StepResult> 
     run_scenarios(shell, runner(run), scenarios)
 }
 
-/// Scenarios are not retried: one that ends early has not yet checked its requests and migrations.
+/// Scenarios are not retried. A scenario that times out has not yet checked its requests and migrations, so a retry
+/// could hide a real failure.
 fn runner(run: &Run) -> Runner {
     Runner {
         jobs: JOBS.get(),
-        time_limit: LIMIT,
+        time_limit: TIME_LIMIT,
         wrapper: &UNSHARE,
         environment: vec![("LAB_CGROUPS", Cgroups::name().into())],
         retries: false,
@@ -174,7 +175,7 @@ fn runner(run: &Run) -> Runner {
 }
 
 fn run_scenarios(shell: &Shell, mut runner: Runner, mut scenarios: Vec<Test>) -> Result<StepResult> {
-    // These take longest, and would run alone at the end.
+    // Start the scenarios with Terraform or Caddy first. They take longest, and would otherwise run alone at the end.
     scenarios.sort_by_key(|scenario| !(needs_terraform(scenario) || needs_caddy(scenario)));
     if scenarios.iter().any(|scenario| scenario.name.contains(LIFECYCLE)) {
         released::build(shell, released::LAST)?;

@@ -128,7 +128,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("base2histogram", &[]),
 ];
 
-/// Third-party crates, by name prefix, and the only crates that may use them. This contains upstream API changes.
+/// Third-party crates, by name prefix, and the only crates that may use them. This limits the impact of upstream API
+/// changes.
 const CONFINED: &[(&str, &[&str])] = &[
     ("aws-config", &["aws"]),
     ("aws-credential-types", &["aws"]),
@@ -172,7 +173,7 @@ fn check_opt_in(tree: &str) -> Option<Problem> {
         "the default build compiles {found}, which takes minutes: make the dependency \
          optional, as the feature sdk of crates/adapters/aws does"
     );
-    Some(Problem::of("Cargo.toml", text))
+    Some(Problem::in_file("Cargo.toml", text))
 }
 
 fn problems(metadata: &Metadata) -> Vec<Problem> {
@@ -185,17 +186,20 @@ fn problems(metadata: &Metadata) -> Vec<Problem> {
                  crates/dev/xtask/src/layers.rs",
                 package.name
             );
-            problems.push(Problem::of(manifest, text));
+            problems.push(Problem::in_file(manifest, text));
             continue;
         };
         let found =
             package.dependencies.iter().filter_map(|dependency| violation(package, dependency, allowed));
-        problems.extend(found.map(|text| Problem::of(manifest, text)));
+        problems.extend(found.map(|text| Problem::in_file(manifest, text)));
     }
     let is_gone = |name: &str| !metadata.members().any(|package| package.name == name);
     let gone = ALLOWED.iter().filter(|(name, _)| is_gone(name));
     problems.extend(gone.map(|(name, _)| {
-        Problem::of("crates/dev/xtask/src/layers.rs", format!("crate {name} is gone; take it out of ALLOWED"))
+        Problem::in_file(
+            "crates/dev/xtask/src/layers.rs",
+            format!("crate {name} is gone; take it out of ALLOWED"),
+        )
     }));
     problems
 }
@@ -216,11 +220,11 @@ fn violation(package: &Package, dependency: &Dependency, allowed: &[&str]) -> Op
             )
         });
     }
-    if let Some((what, users)) = CONFINED.iter().find(|(what, _)| to.starts_with(what))
+    if let Some((prefix, users)) = CONFINED.iter().find(|(prefix, _)| to.starts_with(prefix))
         && !users.contains(&from.as_str())
     {
         return Some(format!(
-            "{from} -> {to} in {table}: {what} is only for {}. Go through one of those; or, if the architecture has \
+            "{from} -> {to} in {table}: {prefix} is only for {}. Go through one of those; or, if the architecture has \
              changed, change CONFINED in crates/dev/xtask/src/layers.rs",
             users.join(", ")
         ));

@@ -8,7 +8,7 @@ use crate::{shell::Shell, tools::CARGO_DENY, verify::StepResult};
 
 pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
     let mut command = Command::new(CARGO_DENY.install(shell)?);
-    // Advisories need a network, and would fail a commit that has not changed.
+    // Skip the advisories check: it needs a network, and a new advisory would fail a commit that passed before.
     command
         .args(["--locked", "check", "--hide-inclusion-graph", "licenses", "sources"])
         .current_dir(shell.root());

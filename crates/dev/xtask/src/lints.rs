@@ -7,9 +7,9 @@ use anyhow::Result;
 use crate::{build::WITH_AWS, metadata::Metadata, shell::Shell, verify::StepResult};
 
 pub(crate) fn fmt(shell: &Shell) -> Result<StepResult> {
-    let mut ran = shell.run(shell.cargo(["fmt", "--all", "--check", "--", "--color", "never"]))?;
-    ran.unprinted_output.push_str("`cargo fmt --all` formats the sources");
-    Ok(ran.into())
+    let mut result = shell.run(shell.cargo(["fmt", "--all", "--check", "--", "--color", "never"]))?;
+    result.unprinted_output.push_str("`cargo fmt --all` formats the sources");
+    Ok(result.into())
 }
 
 pub(crate) fn clippy(shell: &Shell) -> Result<StepResult> {
@@ -45,9 +45,9 @@ fn doc_command(shell: &Shell, arguments: &[&str]) -> Command {
 
 fn run_all(shell: &Shell, commands: impl IntoIterator<Item = Command>) -> Result<StepResult> {
     for command in commands {
-        let ran = shell.run(command)?;
-        if !ran.succeeded {
-            return Ok(ran.into());
+        let result = shell.run(command)?;
+        if !result.succeeded {
+            return Ok(result.into());
         }
     }
     Ok(StepResult::Passed { notes: Vec::new() })

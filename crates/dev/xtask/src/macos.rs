@@ -41,7 +41,8 @@ pub(crate) fn prepare(shell: &Shell) -> Result<PathBuf> {
     Ok(folder)
 }
 
-/// Two compilers in one folder would replace each other's results, and wait for each other's lock.
+/// Gives the command its own target directory. Two compilers in one directory would replace each other's results, and
+/// wait for each other's lock.
 fn use_own_folder(command: &mut Command, folder: &Path) {
     command
         .env("CARGO_TARGET_DIR", folder)

@@ -57,8 +57,9 @@ impl Metadata {
     /// Our own crates only; needs neither network nor lock file.
     pub(crate) fn of_workspace(shell: &Shell) -> Result<Self> {
         let command = shell.cargo(["metadata", "--format-version", "1", "--no-deps"]);
-        let what = describe(&command);
-        serde_json::from_str(&shell.read(command)?).with_context(|| format!("parse the output of {what}"))
+        let command_line = describe(&command);
+        serde_json::from_str(&shell.read(command)?)
+            .with_context(|| format!("parse the output of {command_line}"))
     }
 
     /// The crates of the workspace.

@@ -41,9 +41,9 @@ pub(crate) fn check(shell: &Shell, run: &Run) -> Result<StepResult> {
     for (program, arguments) in SCRIPT_CHECKS {
         let mut command = Command::new(program);
         command.args(arguments).env("PATH", &path).current_dir(shell.root().join("crates/ui"));
-        let ran = shell.run(command)?;
-        if !ran.succeeded {
-            return Ok(ran.into());
+        let result = shell.run(command)?;
+        if !result.succeeded {
+            return Ok(result.into());
         }
     }
     let runner = Runner { environment: vec![("PATH", path)], ..Runner::new(run) };
@@ -51,11 +51,12 @@ pub(crate) fn check(shell: &Shell, run: &Run) -> Result<StepResult> {
     testing::check_suite(shell, &runner, Suite::Monitoring, vec![build])
 }
 
-/// Installing Debian's package would start a system service, and conda-forge's has no `promtool`.
+/// Extracts Debian's Prometheus package, and returns the folder of its programs. Installing the package would start a
+/// system service, and conda-forge's package has no `promtool`.
 fn unpack_prometheus(folder: &Path) -> Result<PathBuf> {
     let bin = folder.join("usr/bin");
     for program in PROMETHEUS_PROGRAMS {
-        // Debian 12 has both programs in the first package.
+        // In Debian 12, the package `prometheus` also contains `promtool`.
         if !bin.join(program).is_file() {
             let advice = || format!("get {program} from Debian; on other systems, put it on the path");
             setup::unpack(program, folder).with_context(advice)?;

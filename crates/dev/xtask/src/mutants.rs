@@ -59,8 +59,9 @@ struct Mutant {
     name: String,
     /// The main promise that it breaks.
     promise: String,
+    /// A description of the bug.
     what: String,
-    /// A seed that is known to find it, and is tried first. `None` for exhaustive searches.
+    /// A seed that is known to find the bug, and is tried first. `None` for exhaustive searches.
     seed: Option<u64>,
     /// Run the simulator with `--basic`.
     #[serde(default)]
@@ -80,16 +81,16 @@ struct Mutant {
     /// Run the simulator with `--cron`.
     #[serde(default)]
     cron: bool,
-    /// The replay of the recorded logs must notice it too.
+    /// The replay of the recorded logs must also detect the bug.
     #[serde(default)]
     replay: bool,
     edit: Vec<plant::Edit>,
 }
 
 /// How a bug was detected.
-struct Caught {
+struct Detection {
     /// The search effort, such as `seed 7` or `9 events`.
-    after: String,
+    effort: String,
     promise: String,
     seed: Option<u64>,
     /// One line per event, if the simulator printed a trace.
@@ -108,25 +109,30 @@ pub(crate) fn mutants(shell: &Shell, options: &Options) -> Result<ExitCode> {
     let catalogue = read(shell.root())?;
     let is_selected =
         |name: &str| options.only.is_empty() || options.only.iter().any(|part| name.contains(part));
-    let wanted: Vec<&Mutant> = catalogue.mutant.iter().filter(|mutant| is_selected(&mutant.name)).collect();
-    ensure!(!wanted.is_empty(), "no bug has {} in its name", options.only.join(" or "));
+    let selected: Vec<&Mutant> = catalogue.mutant.iter().filter(|mutant| is_selected(&mutant.name)).collect();
+    ensure!(!selected.is_empty(), "no bug has {} in its name", options.only.join(" or "));
     let Some(binary) = build_simulator(shell, &catalogue)? else { return Ok(ExitCode::FAILURE) };
-    replay::check(shell, &binary, &wanted)?;
-    let found = search(&binary, &wanted, options.seeds)?;
-    let table = table(&wanted, &found, options.seeds);
+    replay::check(shell, &binary, &selected)?;
+    let detections = search(&binary, &selected, options.seeds)?;
+    let table = table(&selected, &detections, options.seeds);
     println!("{table}");
     if !options.only.is_empty() {
-        found.iter().for_each(|(name, caught)| println!("{name}: {}{}", caught.after, caught.trace));
+        detections
+            .iter()
+            .for_each(|(name, detection)| println!("{name}: {}{}", detection.effort, detection.trace));
     }
     if options.write {
         let path = shell.root().join(CATALOGUE);
         let text = fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
-        let seeds = found.iter().filter_map(|(name, caught)| Some((name.as_str(), caught.seed?))).collect();
+        let seeds = detections
+            .iter()
+            .filter_map(|(name, detection)| Some((name.as_str(), detection.seed?)))
+            .collect();
         fs::write(&path, with_seeds(&text, &seeds)).with_context(|| format!("write {}", path.display()))?;
     }
-    let missed = missed(&wanted, &found);
+    let missed = missed(&selected, &detections);
     if missed.is_empty() {
-        println!("mutants: {} planted, all caught", wanted.len());
+        println!("mutants: {} planted, all caught", selected.len());
         return Ok(ExitCode::SUCCESS);
     }
     println!("mutants: NOT caught within {} seeds: {}", options.seeds, missed.join(", "));
@@ -136,21 +142,21 @@ pub(crate) fn mutants(shell: &Shell, options: &Options) -> Result<ExitCode> {
 /// Checks that the unmodified code never forms two clusters, and that every planted bug is found.
 pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
     let catalogue = read(shell.root())?;
-    let wanted: Vec<&Mutant> = catalogue.mutant.iter().collect();
+    let selected: Vec<&Mutant> = catalogue.mutant.iter().collect();
     let Some(binary) = build_simulator(shell, &catalogue)? else {
         return Ok(StepResult::Failed { report: "the copy with the planted bugs was not built".to_owned() });
     };
     let mut forming = Command::new(&binary);
     forming.arg("--forming").env_remove(SWITCH);
-    let formed = shell.run(forming)?;
-    if !formed.succeeded {
-        return Ok(StepResult::Failed { report: formed.unprinted_output });
+    let result = shell.run(forming)?;
+    if !result.succeeded {
+        return Ok(StepResult::Failed { report: result.unprinted_output });
     }
-    replay::check(shell, &binary, &wanted)?;
-    let missed = missed(&wanted, &search(&binary, &wanted, SEEDS)?);
+    replay::check(shell, &binary, &selected)?;
+    let missed = missed(&selected, &search(&binary, &selected, SEEDS)?);
     if missed.is_empty() {
-        let mut notes: Vec<String> = sim::summary(&formed.output).into_iter().collect();
-        notes.push(format!("{} planted bugs, all caught", wanted.len()));
+        let mut notes: Vec<String> = sim::summary(&result.output).into_iter().collect();
+        notes.push(format!("{} planted bugs, all caught", selected.len()));
         return Ok(StepResult::Passed { notes });
     }
     Ok(StepResult::Failed { report: format!("not caught within {SEEDS} seeds: {}", missed.join(", ")) })
@@ -163,7 +169,7 @@ fn read(root: &Path) -> Result<Catalogue> {
 }
 
 /// Returns the modified source files, keyed by their paths in the repository.
-fn planted(root: &Path, catalogue: &Catalogue) -> Result<BTreeMap<PathBuf, String>> {
+fn planted_sources(root: &Path, catalogue: &Catalogue) -> Result<BTreeMap<PathBuf, String>> {
     let mut edits: BTreeMap<&str, Vec<(&str, &plant::Edit)>> = BTreeMap::new();
     for mutant in &catalogue.mutant {
         for edit in &mutant.edit {
@@ -188,11 +194,11 @@ fn planted(root: &Path, catalogue: &Catalogue) -> Result<BTreeMap<PathBuf, Strin
 fn build_simulator(shell: &Shell, catalogue: &Catalogue) -> Result<Option<PathBuf>> {
     let target = Metadata::of_workspace(shell)?.target_directory.join("mutants");
     let source = target.join("source");
-    copy(shell.root(), &source, &planted(shell.root(), catalogue)?)?;
+    copy(shell.root(), &source, &planted_sources(shell.root(), catalogue)?)?;
     let mut command = shell.cargo(["build", "--quiet", "--profile", "sim", "-p", "sim"]);
     // Planted bugs may leave code unused.
     command.current_dir(&source).env("CARGO_TARGET_DIR", target.join("build")).env("RUSTFLAGS", "-Awarnings");
-    build::built(shell, command, sim::SIM)
+    build::build_binary(shell, command, sim::SIM)
 }
 
 /// Writes a workspace with only `model` and the simulator. Skips unchanged files, to avoid rebuilds.
@@ -227,7 +233,7 @@ fn copy(root: &Path, to: &Path, planted: &BTreeMap<PathBuf, String>) -> Result<(
     Ok(())
 }
 
-/// The workspace manifest, reduced to those two crates.
+/// The workspace manifest, reduced to `model` and the simulator.
 fn manifest(root: &Path) -> Result<String> {
     let text = fs::read_to_string(root.join("Cargo.toml")).context("read Cargo.toml")?;
     let mut manifest: toml::Table = toml::from_str(&text).context("parse Cargo.toml")?;
@@ -254,38 +260,38 @@ fn read_sources(root: &Path, folder: &Path, files: &mut BTreeMap<PathBuf, String
 }
 
 /// Searches for each bug. A failure counts only if the same run passes with the bug disabled.
-fn search(binary: &Path, wanted: &[&Mutant], seeds: u64) -> Result<BTreeMap<String, Caught>> {
-    let mut found = BTreeMap::new();
-    for (number, mutant) in wanted.iter().enumerate() {
+fn search(binary: &Path, selected: &[&Mutant], seeds: u64) -> Result<BTreeMap<String, Detection>> {
+    let mut detections = BTreeMap::new();
+    for (number, mutant) in selected.iter().enumerate() {
         let began = Instant::now();
-        let caught = match mutant.affects_forming() {
+        let detection = match mutant.affects_forming() {
             true => forming::run(binary, &mutant.name)?,
             false => seeds::search(binary, mutant, seeds)?,
         };
-        let outcome = caught.as_ref().map_or("NOT caught", |caught| &caught.after);
-        let total = wanted.len();
+        let outcome = detection.as_ref().map_or("NOT caught", |detection| &detection.effort);
+        let total = selected.len();
         let took = began.elapsed().as_secs_f32();
         eprintln!("mutants: {} of {total}, {}: {outcome}, {took:.1} s", number + 1, mutant.name);
-        if let Some(caught) = caught {
-            found.insert(mutant.name.clone(), caught);
+        if let Some(detection) = detection {
+            detections.insert(mutant.name.clone(), detection);
         }
     }
-    Ok(found)
+    Ok(detections)
 }
 
-fn missed(wanted: &[&Mutant], found: &BTreeMap<String, Caught>) -> Vec<String> {
-    let missed = wanted.iter().filter(|mutant| !found.contains_key(&mutant.name));
+fn missed(selected: &[&Mutant], detections: &BTreeMap<String, Detection>) -> Vec<String> {
+    let missed = selected.iter().filter(|mutant| !detections.contains_key(&mutant.name));
     missed.map(|mutant| mutant.name.clone()).collect()
 }
 
-fn table(wanted: &[&Mutant], found: &BTreeMap<String, Caught>, seeds: u64) -> String {
+fn table(selected: &[&Mutant], detections: &BTreeMap<String, Detection>, seeds: u64) -> String {
     let mut lines =
         vec!["| planted bug | promise | found by | after | |".to_owned(), "|---|---|---|---|---|".to_owned()];
-    for mutant in wanted {
+    for mutant in selected {
         let Mutant { name, promise, what, .. } = mutant;
-        lines.push(match found.get(name) {
-            Some(Caught { after, promise: by, .. }) => {
-                format!("| `{name}`: {what} | {promise} | {by} | {after} | caught |")
+        lines.push(match detections.get(name) {
+            Some(Detection { effort, promise: violated, .. }) => {
+                format!("| `{name}`: {what} | {promise} | {violated} | {effort} | caught |")
             }
             None if mutant.affects_forming() => {
                 format!("| `{name}`: {what} | {promise} | | | **not caught** |")
@@ -296,7 +302,7 @@ fn table(wanted: &[&Mutant], found: &BTreeMap<String, Caught>, seeds: u64) -> St
     lines.join("\n")
 }
 
-/// The catalogue with these seeds in place of those that it names.
+/// Returns the catalogue's text with a new `seed` line for each bug in `seeds`.
 fn with_seeds(text: &str, seeds: &BTreeMap<&str, u64>) -> String {
     let mut lines = Vec::new();
     let mut seed = None;
@@ -325,7 +331,7 @@ mod tests {
     #[test]
     fn all_catalogued_bugs_can_be_planted() {
         let catalogue = read(&root()).unwrap();
-        planted(&root(), &catalogue).unwrap();
+        planted_sources(&root(), &catalogue).unwrap();
         let mut names: Vec<_> = catalogue.mutant.iter().map(|mutant| &mutant.name).collect();
         assert!(names.len() >= 30, "{}", names.len());
         names.sort();

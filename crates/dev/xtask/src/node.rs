@@ -34,7 +34,7 @@ fn has_usable_node() -> bool {
         && version.is_ok_and(|it| runs_oxlint(&String::from_utf8_lossy(&it.stdout)))
 }
 
-/// Follows `engines` in Oxlint's package. Debian 12's Node.js 18 is too old.
+/// Whether this Node.js version satisfies `engines` in Oxlint's `package.json`. Debian 12's Node.js 18 is too old.
 fn runs_oxlint(node_version: &str) -> bool {
     let numbers: Vec<u32> =
         node_version.trim_start_matches('v').split('.').map_while(|it| it.parse().ok()).collect();
@@ -60,9 +60,9 @@ fn install_npm_packages(shell: &Shell, folder: &Path, packages: &[&str], path: &
     let mut command = Command::new("npm");
     command.args(["install", "--save-exact", "--ignore-scripts", "--no-audit", "--no-fund"]);
     command.args(["--engine-strict", "--prefix"]).arg(folder).args(packages).env("PATH", path);
-    let what = describe(&command);
-    let ran = shell.run(command)?;
-    ensure!(ran.succeeded, "{what}\n{}", ran.unprinted_output);
+    let command_line = describe(&command);
+    let result = shell.run(command)?;
+    ensure!(result.succeeded, "{command_line}\n{}", result.unprinted_output);
     fs::write(&record, wanted).with_context(|| format!("write {}", record.display()))
 }
 

@@ -3,7 +3,7 @@
 //! Guarantees: both contain the same files, support AWS, and run with glibc [`glibc::OLDEST`] or later. Missing build
 //! tools are installed and reported.
 //!
-//! A Mac makes only tarballs: those for Linux, and that of the command line for macOS.
+//! On a Mac, only tarballs can be built: the full tarballs for Linux, and a tarball of the CLI for macOS.
 //!
 //! Out of scope: signatures and a package repository, which are up to the publisher.
 
@@ -22,7 +22,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 
-use self::built::Built;
+use self::built::BuildOutput;
 use crate::{
     metadata::Metadata,
     shell::{Shell, describe},
@@ -71,7 +71,7 @@ pub(crate) fn package(shell: &Shell, options: &Options) -> Result<ExitCode> {
     };
     let Some(built) = built else { return Ok(ExitCode::FAILURE) };
     let agent = metadata.members().find(|package| package.name == "agent").context("find the agent")?;
-    let packages = Packages { shell, version: agent.version.clone(), date: date(shell)?, built };
+    let packages = Packager { shell, version: agent.version.clone(), date: date(shell)?, built };
     packages.make(&metadata.target_directory.join("package"))?;
     match options.trial {
         true => trial::run(&packages),
@@ -105,38 +105,39 @@ fn date(shell: &Shell) -> Result<String> {
 }
 
 /// Makes packages of one build.
-struct Packages<'s> {
+struct Packager<'s> {
     shell: &'s Shell,
     version: String,
     date: String,
-    built: Built,
+    built: BuildOutput,
 }
 
-impl Packages<'_> {
+impl Packager<'_> {
     /// Writes all packages to `folder`, and removes its other files except this version's packages for other platforms.
     fn make(&self, folder: &Path) -> Result<()> {
         contents::gather(self.shell.root(), &self.built)?;
         let version = &self.version;
-        let processor = self.built.processor();
+        let processor = self.built.architecture();
         output::prepare(folder, version)?;
-        // The processor must not come last: `install.sh` on Linux takes every name that ends with its own.
+        // A macOS tarball needs a suffix: on Linux, `install.sh` accepts any name that ends with the host's
+        // architecture.
         let system = if self.built.is_for_macos() { "-darwin" } else { "" };
         let top = format!("deployinator-{version}");
         let tarball = folder.join(format!("{top}-{processor}{system}.tar.gz"));
         let date = self.date.parse().context("read the date of the commit")?;
-        output::tarball(&self.built.packaged(), &top, date, &tarball)?;
+        output::tarball(&self.built.staging_dir(), &top, date, &tarball)?;
         if IS_ON_LINUX {
             self.deb(
                 &folder.join(format!("deployinator_{version}_{}.deb", built::debian_architecture(processor))),
                 None,
             )?;
-            self.components(folder)?;
+            self.write_sbom(folder)?;
         }
         print!("in {}:\n{}", folder.display(), output::write_sums(folder, version)?);
         Ok(())
     }
 
-    /// Makes the Debian package, whose revision is the date of its commit unless another one is given.
+    /// Makes the Debian package. `revision` defaults to the commit's Unix time.
     fn deb(&self, file: &Path, revision: Option<&str>) -> Result<()> {
         let mut command = Command::new(CARGO_DEB.install(self.shell)?);
         command.args(["--no-build", "--locked", "--manifest-path", MANIFEST, "--output"]).arg(file);
@@ -150,8 +151,8 @@ impl Packages<'_> {
     }
 
     /// Lists all crates that are in the programs, in CycloneDX's format.
-    fn components(&self, folder: &Path) -> Result<()> {
-        let name = format!("deployinator-{}-{}.cdx", self.version, self.built.processor());
+    fn write_sbom(&self, folder: &Path) -> Result<()> {
+        let name = format!("deployinator-{}-{}.cdx", self.version, self.built.architecture());
         let list = folder.join(format!("{name}.json"));
         // The list of an earlier build would describe other programs.
         if list.exists() {
@@ -173,9 +174,9 @@ impl Packages<'_> {
         command.current_dir(self.shell.root()).env("SOURCE_DATE_EPOCH", &self.date);
         // `packaging` is a separate workspace, but shares this one's target directory.
         command.env("CARGO_TARGET_DIR", &self.built.target_directory);
-        let what = describe(&command);
-        let ran = self.shell.run(command)?;
-        ensure!(ran.succeeded, "{what}\n{}", ran.unprinted_output);
+        let command_line = describe(&command);
+        let result = self.shell.run(command)?;
+        ensure!(result.succeeded, "{command_line}\n{}", result.unprinted_output);
         Ok(())
     }
 }

@@ -9,14 +9,14 @@ use std::{
 use anyhow::{Context, Result, ensure};
 
 use crate::{
-    setup::{self, PYTHON_WORKS},
+    setup::{self, PYTHON_CHECK},
     shell::Shell,
 };
 
 /// The default interpreter. `$PYTHON` overrides it.
 const PYTHON: &str = "python3";
 
-/// Checks `$PYTHON` if it is set. Otherwise installs the missing packages of `part`, which include Python.
+/// Checks `$PYTHON` if it is set. Otherwise runs `cargo xtask setup PART`, whose packages include Python.
 pub(crate) fn prepare(shell: &Shell, part: &str) -> Result<()> {
     match from_env() {
         Some(python) => check_interpreter(shell, &python),
@@ -26,11 +26,12 @@ pub(crate) fn prepare(shell: &Shell, part: &str) -> Result<()> {
 
 /// Returns the interpreter of the virtual environment in `folder`, which is recreated when `requirements` changes.
 pub(crate) fn environment(shell: &Shell, requirements: &str, folder: &Path) -> Result<PathBuf> {
-    let wanted = shell.root().join(requirements);
-    let wanted_text = fs::read_to_string(&wanted).with_context(|| format!("read {}", wanted.display()))?;
+    let requirements_path = shell.root().join(requirements);
+    let requirements_text = fs::read_to_string(&requirements_path)
+        .with_context(|| format!("read {}", requirements_path.display()))?;
     let python = folder.join("bin/python");
     let installed = folder.join("installed.txt");
-    if fs::read_to_string(&installed).is_ok_and(|text| text == wanted_text) {
+    if fs::read_to_string(&installed).is_ok_and(|text| text == requirements_text) {
         return Ok(python);
     }
     let system = from_env().unwrap_or_else(|| PYTHON.into());
@@ -41,7 +42,7 @@ pub(crate) fn environment(shell: &Shell, requirements: &str, folder: &Path) -> R
     eprintln!("installing {requirements} in {}; once, for about 20 s", folder.display());
     run(shell, Command::new(&system).args(["-m", "venv"]).arg(folder), "make a virtual environment")?;
     run(shell, &mut pip(&python, "install", requirements), &format!("install {requirements} with pip"))?;
-    fs::write(&installed, wanted_text).with_context(|| format!("write {}", installed.display()))?;
+    fs::write(&installed, requirements_text).with_context(|| format!("write {}", installed.display()))?;
     Ok(python)
 }
 
@@ -51,8 +52,8 @@ pub(crate) fn download(shell: &Shell, python: &Path, requirements: &str, folder:
         return Ok(());
     }
     let partial = folder.with_extension("partial");
-    let what = format!("download {requirements} with pip");
-    run(shell, pip(python, "download", requirements).arg("--dest").arg(&partial), &what)?;
+    let description = format!("download {requirements} with pip");
+    run(shell, pip(python, "download", requirements).arg("--dest").arg(&partial), &description)?;
     fs::rename(&partial, folder).with_context(|| format!("create {}", folder.display()))
 }
 
@@ -70,16 +71,16 @@ fn from_env() -> Option<PathBuf> {
 fn check_interpreter(shell: &Shell, python: &Path) -> Result<()> {
     run(
         shell,
-        Command::new(python).args(["-c", PYTHON_WORKS]),
+        Command::new(python).args(["-c", PYTHON_CHECK]),
         "Python 3.10 or newer, with venv and pip, is needed (on Debian: python3-venv; on macOS: brew install python); name another one in PYTHON",
     )
 }
 
-fn run(shell: &Shell, command: &mut Command, what: &str) -> Result<()> {
+fn run(shell: &Shell, command: &mut Command, description: &str) -> Result<()> {
     let output = command.current_dir(shell.root()).output();
-    let output = output.with_context(|| format!("{what}: start {:?}", command.get_program()))?;
+    let output = output.with_context(|| format!("{description}: start {:?}", command.get_program()))?;
     let stderr = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{what}: {}\n{}", output.status, stderr.trim());
+    ensure!(output.status.success(), "{description}: {}\n{}", output.status, stderr.trim());
     Ok(())
 }
 

@@ -24,7 +24,8 @@ pub(crate) const RELEASES: [&str; 4] = ["3e30d76", "bce44f1", "1e7fb97c", "bc145
 pub(crate) const OLDER: &[&str] = RELEASES.split_at(RELEASES.len() - 1).0;
 pub(crate) const LAST: &[&str] = RELEASES.split_at(RELEASES.len() - 1).1;
 const PROGRAMS: [&str; 3] = ["deployinatord", "deployinatord-keeper", "deployinator"];
-/// The patched dependency. It must be at its current path, or openraft would be compiled again.
+/// The patched dependency of openraft. An old release must use the same relative path for it as the current workspace,
+/// or openraft would be compiled again.
 const PATCHED: &str = "base2histogram";
 /// The crate that gives the dependencies of a release the features that they have today.
 const FEATURES: &str = "todays-features";
@@ -52,7 +53,7 @@ fn is_built(release_dir: &Path) -> bool {
 pub(crate) fn build(shell: &Shell, releases: &[&str]) -> Result<()> {
     let target = Metadata::of_workspace(shell)?.target_directory;
     check_prerequisites(shell.root(), &target, releases)?;
-    // Newest first, because most tests need only that one.
+    // Newest first, because most tests need only the newest release.
     for release in releases.iter().rev() {
         let to = release_dir(&target, release);
         if is_built(&to) {
@@ -69,9 +70,9 @@ pub(crate) fn build(shell: &Shell, releases: &[&str]) -> Result<()> {
         command.args(PROGRAMS.iter().flat_map(|program| ["--bin", program])).current_dir(&source);
         // Share intermediate artifacts, but not the binaries, whose names would collide with the current ones.
         command.env("CARGO_BUILD_BUILD_DIR", &target).env("CARGO_TARGET_DIR", &to);
-        let what = describe(&command);
+        let command_line = describe(&command);
         let built = shell.compile(command)?;
-        ensure!(built.succeeded, "{what}, in {}\n{}", source.display(), built.unprinted_output);
+        ensure!(built.succeeded, "{command_line}, in {}\n{}", source.display(), built.unprinted_output);
     }
     Ok(())
 }
@@ -123,10 +124,10 @@ fn create_workspace(root: &Path, source: &Path, release: &str) -> Result<()> {
     for folder in [&source.join(patch), &features.join("src")] {
         fs::create_dir_all(folder).with_context(|| format!("create {}", folder.display()))?;
     }
-    let unifying = toml::to_string(&third_party_features(manifest(root.join(features::MANIFEST))?))?;
+    let features_manifest = toml::to_string(&third_party_features(manifest(root.join(features::MANIFEST))?))?;
     let files = [
         (source.join("Cargo.toml"), nested),
-        (features.join("Cargo.toml"), unifying),
+        (features.join("Cargo.toml"), features_manifest),
         (features.join("src/lib.rs"), String::new()),
         (features.join("build.rs"), "fn main() {}".to_owned()),
     ];
@@ -180,7 +181,8 @@ fn nested_manifest(mut old: Table, current: &Table, folder: &str) -> Result<Tabl
             *path = format!("{folder}/{path}");
             continue;
         }
-        let features = |of: &Value| of.get("features").and_then(Value::as_array).cloned().unwrap_or_default();
+        let features =
+            |entry: &Value| entry.get("features").and_then(Value::as_array).cloned().unwrap_or_default();
         let mut all = features(dependency);
         all.extend(current.get(name).map(features).unwrap_or_default());
         all.sort_by_key(ToString::to_string);
@@ -243,7 +245,7 @@ mod tests {
             bytes = "1.2"
             tokio = { version = "2", features = ["net", "time"] }
         "#;
-        let wanted = r#"
+        let expected = r#"
             patch.crates-io.base2histogram.path = "crates/util/base2histogram"
             profile.dev.package.sha2.opt-level = 3
             [workspace]
@@ -256,6 +258,6 @@ mod tests {
         "#;
         let nested =
             nested_manifest(toml::from_str(old).unwrap(), &toml::from_str(current).unwrap(), "1a2b").unwrap();
-        assert_eq!(nested, toml::from_str(wanted).unwrap());
+        assert_eq!(nested, toml::from_str(expected).unwrap());
     }
 }

@@ -6,7 +6,7 @@ use anyhow::Result;
 
 use crate::{conda::Conda, house::Tree, metadata::Metadata, setup, shell::Shell, verify::StepResult};
 
-/// Scripts that do not pass. Do not add any.
+/// Scripts that are skipped because they do not pass ShellCheck. Do not add any.
 const EXEMPT: [&str; 1] = ["crates/dev/bench/src/peers/ctl"];
 
 pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
@@ -28,9 +28,9 @@ pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
     for (program, options, files) in checks {
         let mut command = Command::new(program);
         command.args(options).args(files).current_dir(shell.root());
-        let ran = shell.run(command)?;
-        if !ran.succeeded {
-            return Ok(ran.into());
+        let result = shell.run(command)?;
+        if !result.succeeded {
+            return Ok(result.into());
         }
     }
     lint_workflows(shell)
@@ -73,12 +73,16 @@ mod tests {
 
     #[test]
     fn scripts_are_found_by_extension_or_first_line() {
-        let is = |path: &str, text: &str| is_script(path.as_ref(), || text.to_owned());
+        let detects = |path: &str, text: &str| is_script(path.as_ref(), || text.to_owned());
         assert!(
-            is("a.sh", "") && is("bin/serve", "#!/bin/sh -e\n") && is(".ci/run", "#!/usr/bin/env bash\n")
+            detects("a.sh", "")
+                && detects("bin/serve", "#!/bin/sh -e\n")
+                && detects(".ci/run", "#!/usr/bin/env bash\n")
         );
         assert!(
-            !is("a.sh.tftpl", "#!/bin/sh\n") && !is("tool", "#!/usr/bin/python3\n") && !is("LICENSE", "sh")
+            !detects("a.sh.tftpl", "#!/bin/sh\n")
+                && !detects("tool", "#!/usr/bin/python3\n")
+                && !detects("LICENSE", "sh")
         );
     }
 }

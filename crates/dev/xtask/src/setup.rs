@@ -1,6 +1,6 @@
 //! `cargo xtask setup`: installs the system packages that some tests and builds need, and prints their names.
 //!
-//! Tasks such as `package`, `terraform`, `cargo lab` and `cargo verify --all` install theirs through this module.
+//! Tasks such as `package`, `terraform`, `cargo lab` and `cargo verify --all` also install packages through this module.
 
 mod parts;
 
@@ -16,7 +16,7 @@ use clap::Args;
 use self::parts::{PARTS, Part};
 
 /// A script that succeeds if Python is able to install moto.
-pub(crate) const PYTHON_WORKS: &str = "import ensurepip, sys, venv; sys.exit(sys.version_info < (3, 10))";
+pub(crate) const PYTHON_CHECK: &str = "import ensurepip, sys, venv; sys.exit(sys.version_info < (3, 10))";
 
 /// Only the lab's hosts run cloud-init. The marker file keeps it from starting when this machine boots.
 const CLOUD_INIT: &str = "cloud-init";
@@ -41,7 +41,7 @@ impl Part {
     /// The programs that are missing or do not work.
     fn missing(&self) -> Vec<&'static str> {
         let mut missing = missing(self.programs);
-        if let Some((program, args)) = self.works.split_first()
+        if let Some((program, args)) = self.check_command.split_first()
             && missing.is_empty()
             && !Command::new(program).args(args).output().is_ok_and(|output| output.status.success())
         {

@@ -21,10 +21,10 @@ use anyhow::{Context, Result, ensure};
 pub(crate) struct Shell {
     root: PathBuf,
     verbose: bool,
-    /// Compile time since the last [`Self::take_compiled`].
-    compiled_ms: AtomicU64,
+    /// Compile time since the last [`Self::take_compile_time`].
+    compile_time_ms: AtomicU64,
     /// A build that a later step needs.
-    ahead: Mutex<Option<Command>>,
+    scheduled_build: Mutex<Option<Command>>,
 }
 
 /// The result of a finished command.
@@ -39,13 +39,13 @@ pub(crate) struct CommandResult {
 impl Shell {
     /// A shell at the root of the repository that this binary was built from.
     pub(crate) fn new(verbose: bool) -> Result<Self> {
-        // `cargo run` says where the manifest is now; the path from the build can be that of another checkout.
+        // Prefer the path that `cargo run` sets at run time. The compiled-in path may belong to another checkout.
         let manifest =
             std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
         let root = Path::new(&manifest).join("../../..");
         let root =
             root.canonicalize().with_context(|| format!("find the repository at {}", root.display()))?;
-        Ok(Self { root, verbose, compiled_ms: AtomicU64::default(), ahead: Mutex::default() })
+        Ok(Self { root, verbose, compile_time_ms: AtomicU64::default(), scheduled_build: Mutex::default() })
     }
 
     /// The root of the repository.
@@ -72,15 +72,16 @@ impl Shell {
     }
 
     /// Runs `work`, and counts its duration as compile time.
-    pub(crate) fn compiling<T>(&self, work: impl FnOnce() -> T) -> T {
+    pub(crate) fn time_compile<T>(&self, work: impl FnOnce() -> T) -> T {
         let began = Instant::now();
         let result = work();
         let took = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
-        self.compiled_ms.fetch_add(took, Ordering::Relaxed);
+        self.compile_time_ms.fetch_add(took, Ordering::Relaxed);
         result
     }
 
-    /// Schedules `build` to run at the lowest priority during the next tests. Its own step reports its errors.
+    /// Schedules `build` to run at the lowest priority during the next tests. Errors are ignored: the step that needs
+    /// the build repeats it, and reports them.
     pub(crate) fn build_ahead(&self, build: &Command) {
         let mut nice = Command::new("nice");
         nice.args(["-n", "19"]).arg(build.get_program()).args(build.get_args()).current_dir(&self.root);
@@ -90,48 +91,54 @@ impl Shell {
                 None => nice.env_remove(name),
             };
         }
-        *self.ahead.lock().unwrap_or_else(PoisonError::into_inner) = Some(nice);
+        *self.scheduled_build.lock().unwrap_or_else(PoisonError::into_inner) = Some(nice);
     }
 
     /// Runs tests alongside the [scheduled build](Self::build_ahead), and waits for both.
-    pub(crate) fn testing<T>(&self, tests: impl FnOnce() -> T) -> T {
-        let ahead = self.ahead.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let build = ahead.map(|mut build| std::thread::spawn(move || build.output()));
+    pub(crate) fn with_scheduled_build<T>(&self, tests: impl FnOnce() -> T) -> T {
+        let scheduled_build = self.scheduled_build.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let build = scheduled_build.map(|mut build| std::thread::spawn(move || build.output()));
         let result = tests();
         if let Some(build) = build {
-            let _ = self.compiling(|| build.join());
+            let _ = self.time_compile(|| build.join());
         }
         result
     }
 
     /// Returns the accumulated compile time, and resets it.
-    pub(crate) fn take_compiled(&self) -> Duration {
-        Duration::from_millis(self.compiled_ms.swap(0, Ordering::Relaxed))
+    pub(crate) fn take_compile_time(&self) -> Duration {
+        Duration::from_millis(self.compile_time_ms.swap(0, Ordering::Relaxed))
     }
 
     /// Runs a command, and counts its duration as compile time.
     pub(crate) fn compile(&self, command: Command) -> Result<CommandResult> {
-        self.compiling(|| self.run(command))
+        self.time_compile(|| self.run(command))
     }
 
     /// Runs a command to its end and collects its output.
     pub(crate) fn run(&self, mut command: Command) -> Result<CommandResult> {
-        let what = describe(&command);
-        let (reader, writer) = io::pipe().with_context(|| format!("make a pipe for {what}"))?;
-        command.stdout(writer.try_clone().with_context(|| format!("make a pipe for {what}"))?).stderr(writer);
-        let mut child = command.spawn().with_context(|| format!("start {what}"))?;
+        let command_line = describe(&command);
+        let (reader, writer) = io::pipe().with_context(|| format!("make a pipe for {command_line}"))?;
+        command
+            .stdout(writer.try_clone().with_context(|| format!("make a pipe for {command_line}"))?)
+            .stderr(writer);
+        let mut child = command.spawn().with_context(|| format!("start {command_line}"))?;
         drop(command); // Closes our write ends, so that the reader sees EOF.
-        let output = self.collect(reader).with_context(|| format!("read the output of {what}"))?;
-        let status = child.wait().with_context(|| format!("wait for {what}"))?;
+        let output = self.collect(reader).with_context(|| format!("read the output of {command_line}"))?;
+        let status = child.wait().with_context(|| format!("wait for {command_line}"))?;
         let unprinted_output = if self.verbose { String::new() } else { output.clone() };
         Ok(CommandResult { succeeded: status.success(), unprinted_output, output })
     }
 
     /// Runs a command that must succeed, and returns its standard output.
     pub(crate) fn read(&self, mut command: Command) -> Result<String> {
-        let what = describe(&command);
-        let output = command.output().with_context(|| format!("start {what}"))?;
-        ensure!(output.status.success(), "{what}: {}", String::from_utf8_lossy(&output.stderr).trim_end());
+        let command_line = describe(&command);
+        let output = command.output().with_context(|| format!("start {command_line}"))?;
+        ensure!(
+            output.status.success(),
+            "{command_line}: {}",
+            String::from_utf8_lossy(&output.stderr).trim_end()
+        );
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
@@ -166,14 +173,14 @@ impl Shell {
 
 /// Runs a command and captures its output in a file. A leftover child process would keep a pipe open.
 pub(crate) fn run_to_file(mut command: Command) -> Result<(ExitStatus, String)> {
-    let what = describe(&command);
+    let command_line = describe(&command);
     let mut run = || -> io::Result<_> {
         let file = tempfile::NamedTempFile::new()?;
         let writer = File::options().append(true).open(&file)?;
         let status = command.stdout(writer.try_clone()?).stderr(writer).status()?;
         Ok((status, String::from_utf8_lossy(&fs::read(&file)?).into_owned()))
     };
-    run().with_context(|| format!("run {what}"))
+    run().with_context(|| format!("run {command_line}"))
 }
 
 fn is_crate_variable(name: &str) -> bool {
@@ -185,8 +192,8 @@ fn is_crate_variable(name: &str) -> bool {
 /// Formats a command for messages.
 pub(crate) fn describe(command: &Command) -> String {
     let program = Path::new(command.get_program()).file_name().unwrap_or(command.get_program());
-    let words = std::iter::once(program).chain(command.get_args());
-    words.map(|word| word.to_string_lossy().into_owned()).collect::<Vec<_>>().join(" ")
+    let argv = std::iter::once(program).chain(command.get_args());
+    argv.map(|word| word.to_string_lossy().into_owned()).collect::<Vec<_>>().join(" ")
 }
 
 #[cfg(test)]
@@ -204,7 +211,7 @@ mod tests {
         let shell = Shell::new(false).unwrap();
         let file = std::env::temp_dir().join(format!("xtask-ahead-{}", std::process::id()));
         shell.build_ahead(Command::new("sh").args(["-c", r#"nice >> "$FILE""#]).env("FILE", &file));
-        assert_eq!([shell.testing(|| 1), shell.testing(|| 2)], [1, 2]);
+        assert_eq!([shell.with_scheduled_build(|| 1), shell.with_scheduled_build(|| 2)], [1, 2]);
         let niceness = std::fs::read_to_string(&file).unwrap();
         std::fs::remove_file(file).unwrap();
         assert_eq!(niceness, "19\n");
@@ -213,9 +220,9 @@ mod tests {
     #[test]
     fn run_captures_both_streams_and_status() {
         let shell = Shell::new(false).unwrap();
-        let ran = shell.run(sh("echo one; echo two >&2; echo three; exit 4")).unwrap();
-        assert!(!ran.succeeded);
-        assert_eq!(ran.unprinted_output, "one\ntwo\nthree\n");
+        let result = shell.run(sh("echo one; echo two >&2; echo three; exit 4")).unwrap();
+        assert!(!result.succeeded);
+        assert_eq!(result.unprinted_output, "one\ntwo\nthree\n");
         assert!(shell.run(sh("exit 0")).unwrap().succeeded);
     }
 
@@ -223,10 +230,10 @@ mod tests {
     fn only_compile_time_is_counted() {
         let shell = Shell::new(false).unwrap();
         shell.run(sh("sleep 0.01")).unwrap();
-        assert_eq!(shell.take_compiled(), Duration::ZERO);
+        assert_eq!(shell.take_compile_time(), Duration::ZERO);
         shell.compile(sh("sleep 0.01")).unwrap();
-        assert!(shell.take_compiled() >= Duration::from_millis(10));
-        assert_eq!(shell.take_compiled(), Duration::ZERO);
+        assert!(shell.take_compile_time() >= Duration::from_millis(10));
+        assert_eq!(shell.take_compile_time(), Duration::ZERO);
     }
 
     #[test]

@@ -42,11 +42,11 @@ pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
     for (seeds, flags) in RUNS {
         let mut command = Command::new(&binary);
         command.args(flags).args(["--seeds", seeds, "--coverage"]).current_dir(shell.root());
-        let ran = shell.run(command)?;
-        if !ran.succeeded {
-            return Ok(StepResult::Failed { report: ran.unprinted_output });
+        let result = shell.run(command)?;
+        if !result.succeeded {
+            return Ok(StepResult::Failed { report: result.unprinted_output });
         }
-        notes.extend(summary(&ran.output));
+        notes.extend(summary(&result.output));
     }
     Ok(StepResult::Passed { notes })
 }
@@ -64,5 +64,5 @@ pub(crate) fn summary(output: &str) -> Option<String> {
 
 fn executable(shell: &Shell) -> Result<Option<PathBuf>> {
     let command = shell.cargo(["build", "--locked", "--quiet", "--profile", "sim", "-p", "sim"]);
-    build::built(shell, command, SIM)
+    build::build_binary(shell, command, SIM)
 }

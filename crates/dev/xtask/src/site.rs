@@ -42,12 +42,12 @@ pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
     Ok(StepResult::Passed { notes: vec![format!("the site is in {}", site.join("index.html").display())] })
 }
 
-/// The site leaves out a page that the table of contents does not list.
+/// Reports the pages that the table of contents does not list, because mdBook would leave them out.
 fn unlisted_pages(tree: &Tree) -> Vec<Problem> {
     let listed: BTreeSet<PathBuf> = house::linked_paths(tree, Path::new(SUMMARY)).collect();
     let pages = tree.with_extension("md").map(|(path, _)| path);
     let unlisted = pages.filter(|path| *path != Path::new(SUMMARY) && !listed.contains(*path));
-    unlisted.map(|path| Problem::of(SUMMARY, format!("does not list {}", path.display()))).collect()
+    unlisted.map(|path| Problem::in_file(SUMMARY, format!("does not list {}", path.display()))).collect()
 }
 
 /// Copies the pages, and the files that they link to. A linked folder gets an index page.
@@ -100,7 +100,8 @@ mod tests {
     #[test]
     fn page_missing_from_the_summary_is_reported() {
         let summary = "[Home](../README.md)\n- [A](a.md)\n";
-        let tree = Tree::of(&[(SUMMARY, summary), ("README.md", ""), ("docs/a.md", ""), ("docs/b.md", "")]);
+        let tree =
+            Tree::from_files(&[(SUMMARY, summary), ("README.md", ""), ("docs/a.md", ""), ("docs/b.md", "")]);
         let problems: Vec<String> = unlisted_pages(&tree).iter().map(Problem::to_string).collect();
         assert_eq!(problems, ["docs/SUMMARY.md: does not list docs/b.md"]);
     }

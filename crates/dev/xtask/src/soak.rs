@@ -58,11 +58,11 @@ pub(crate) fn soak(shell: &Shell, options: &Options) -> Result<ExitCode> {
     let took = began.elapsed().as_secs();
     match progress.failed {
         None => {
-            println!("soak: ok, {} of {} run in {took} s", progress.count, rounds.len());
+            println!("soak: ok, {} of {} run in {took} s", progress.finished, rounds.len());
             Ok(ExitCode::SUCCESS)
         }
         Some(failure) => {
-            println!("{failure}\nsoak: FAILED after {} of {}, {took} s", progress.count, rounds.len());
+            println!("{failure}\nsoak: FAILED after {} of {}, {took} s", progress.finished, rounds.len());
             Ok(ExitCode::FAILURE)
         }
     }
@@ -75,7 +75,7 @@ fn is_selected(name: &str, only: &[String]) -> bool {
 /// Builds the scenarios and the binaries that they start. Returns `None` if the build fails.
 fn build(shell: &Shell) -> Result<Option<PathBuf>> {
     let command = shell.cargo(["build", "--quiet", "--locked", "--workspace", "--bins", "--tests"]);
-    build::built(shell, command, CLUSTER)
+    build::build_binary(shell, command, CLUSTER)
 }
 
 fn scenarios(binary: &PathBuf) -> Result<Vec<String>> {
@@ -88,8 +88,8 @@ fn scenarios(binary: &PathBuf) -> Result<Vec<String>> {
 
 #[derive(Default)]
 struct Progress {
-    begun: usize,
-    count: usize,
+    started: usize,
+    finished: usize,
     failed: Option<String>,
 }
 
@@ -106,23 +106,23 @@ fn run_rounds(
     let next = || {
         let mut progress = lock();
         let late = deadline.is_some_and(|deadline| deadline <= Instant::now());
-        let round = rounds.get(progress.begun).filter(|_| progress.failed.is_none() && !late)?;
-        progress.begun += 1;
+        let round = rounds.get(progress.started).filter(|_| progress.failed.is_none() && !late)?;
+        progress.started += 1;
         Some(*round)
     };
     let worker = || -> Result<()> {
         while let Some((seed, name)) = next() {
             let began = Instant::now();
-            let ran = shell.run(round(shell, binary, seed, name))?;
+            let result = shell.run(round_command(shell, binary, seed, name))?;
             let mut progress = lock();
-            progress.count += 1;
-            let verdict = if ran.succeeded { "ok" } else { "FAILED" };
-            let count = progress.count;
+            progress.finished += 1;
+            let verdict = if result.succeeded { "ok" } else { "FAILED" };
+            let count = progress.finished;
             let total = rounds.len();
             let took = began.elapsed().as_secs_f32();
             println!("{count}/{total} seed {seed} {name}: {verdict} ({took:.1} s)");
-            if !ran.succeeded && progress.failed.is_none() {
-                progress.failed = Some(failure(seed, name, &ran.output));
+            if !result.succeeded && progress.failed.is_none() {
+                progress.failed = Some(failure(seed, name, &result.output));
             }
         }
         Ok(())
@@ -134,7 +134,7 @@ fn run_rounds(
     Ok(progress.into_inner().unwrap_or_else(PoisonError::into_inner))
 }
 
-fn round(shell: &Shell, binary: &PathBuf, seed: u64, name: &str) -> Command {
+fn round_command(shell: &Shell, binary: &PathBuf, seed: u64, name: &str) -> Command {
     let mut command = Command::new(binary);
     command.args(["--exact", name, "--include-ignored", "--nocapture"]);
     command.env(SEED, seed.to_string()).env("RUST_BACKTRACE", "0").env_remove("CARGO");

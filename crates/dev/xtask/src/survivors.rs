@@ -17,7 +17,7 @@ use crate::{metadata::Metadata, shell::Shell, verify::StepResult};
 /// The version of cargo-mutants. It is installed in the target directory if it is missing.
 const VERSION: &str = "27.1.0";
 const SOURCES: &str = "crates/model/src";
-/// Excluded, so that a change to tests alone does not need cargo-mutants.
+/// A git pathspec that excludes the tests, so that a change to tests alone does not need cargo-mutants.
 const TESTS: &str = ":(exclude,glob)crates/model/src/**/tests/**";
 /// The number of mutants that `cargo verify` tests. Each takes about ten seconds.
 const SAMPLE_SIZE: usize = 12;
@@ -42,18 +42,18 @@ pub(crate) struct Options {
 
 /// Runs cargo-mutants, and fails if a mutant survives.
 pub(crate) fn survivors(shell: &Shell, options: &Options) -> Result<ExitCode> {
-    let run = Run::new(shell)?;
+    let tool = CargoMutants::new(shell)?;
     let mut args = vec!["--jobs".to_owned(), options.jobs.to_string()];
     let single_job = options.jobs == 1;
     if let Some(since) = &options.since {
-        args.extend(run.in_diff(shell, since)?);
+        args.extend(tool.diff_args(shell, since)?);
     }
     args.extend(options.file.iter().flat_map(|glob| ["--file".to_owned(), glob.clone()]));
     if options.iterate {
         args.push("--iterate".to_owned());
     }
-    let status = run.command(shell, &args, single_job).status().context("start cargo mutants")?;
-    println!("survivors: missed mutants are in {}", run.output.join("mutants.out/missed.txt").display());
+    let status = tool.command(shell, &args, single_job).status().context("start cargo mutants")?;
+    println!("survivors: missed mutants are in {}", tool.output.join("mutants.out/missed.txt").display());
     Ok(if status.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
@@ -66,18 +66,18 @@ pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
     if diff(shell, &since)?.trim().is_empty() {
         return note(format!("no line of {SOURCES} has changed since {since}"));
     }
-    let run = Run::new(shell)?;
-    let mut args = run.in_diff(shell, &since)?;
-    let listed = shell.run(run.command(shell, &[args.clone(), vec!["--list".to_owned()]].concat(), true))?;
+    let tool = CargoMutants::new(shell)?;
+    let mut args = tool.diff_args(shell, &since)?;
+    let listed = shell.run(tool.command(shell, &[args.clone(), vec!["--list".to_owned()]].concat(), true))?;
     ensure!(listed.succeeded, "list mutants: {}", listed.unprinted_output);
     let mutants = listed.output.lines().filter(|line| line.starts_with(SOURCES)).count();
     if mutants == 0 {
         return note(format!("no mutants in the changes since {since}"));
     }
     args.extend(shard_args(mutants, &since));
-    let ran = shell.run(run.command(shell, &args, true))?;
-    if !ran.succeeded {
-        return Ok(StepResult::Failed { report: ran.unprinted_output });
+    let result = shell.run(tool.command(shell, &args, true))?;
+    if !result.succeeded {
+        return Ok(StepResult::Failed { report: result.unprinted_output });
     }
     note(format!("tested up to {SAMPLE_SIZE} of {mutants} mutants since {since}: none survived"))
 }
@@ -92,22 +92,22 @@ fn shard_args(mutants: usize, since: &str) -> Vec<String> {
 /// The merge base with main, or the parent commit when on main.
 fn base_commit(shell: &Shell) -> Result<Option<String>> {
     let query = |args: &[&str]| -> Result<Option<String>> {
-        let ran = shell.run(git(shell, args))?;
-        Ok(ran.succeeded.then(|| ran.output.trim().to_owned()))
+        let result = shell.run(git(shell, args))?;
+        Ok(result.succeeded.then(|| result.output.trim().to_owned()))
     };
     let head = query(&["rev-parse", "HEAD"])?;
-    let forked =
-        query(&["merge-base", "HEAD", "origin/main"])?.filter(|forked| Some(forked) != head.as_ref());
-    match forked {
-        Some(forked) => Ok(Some(forked)),
+    let merge_base =
+        query(&["merge-base", "HEAD", "origin/main"])?.filter(|merge_base| Some(merge_base) != head.as_ref());
+    match merge_base {
+        Some(merge_base) => Ok(Some(merge_base)),
         None => query(&["rev-parse", "--verify", "--quiet", "HEAD~1"]),
     }
 }
 
 fn diff(shell: &Shell, since: &str) -> Result<String> {
-    let ran = shell.run(git(shell, &["diff", since, "--", SOURCES, TESTS]))?;
-    ensure!(ran.succeeded, "compare with {since}: {}", ran.output);
-    Ok(ran.output)
+    let result = shell.run(git(shell, &["diff", since, "--", SOURCES, TESTS]))?;
+    ensure!(result.succeeded, "compare with {since}: {}", result.output);
+    Ok(result.output)
 }
 
 fn git(shell: &Shell, args: &[&str]) -> Command {
@@ -117,14 +117,14 @@ fn git(shell: &Shell, args: &[&str]) -> Command {
 }
 
 /// An installation of cargo-mutants, and its output directory.
-struct Run {
+struct CargoMutants {
     program: PathBuf,
     output: PathBuf,
     /// Whether nextest is available. It stops at the first failed test.
     nextest: bool,
 }
 
-impl Run {
+impl CargoMutants {
     /// Finds cargo-mutants, or builds it.
     fn new(shell: &Shell) -> Result<Self> {
         let output = Metadata::of_workspace(shell)?.target_directory.join("survivors");
@@ -139,21 +139,21 @@ impl Run {
             let mut command =
                 shell.cargo(["install", "cargo-mutants", "--locked", "--force", "--version", VERSION]);
             command.arg("--root").arg(output.join("tools"));
-            let ran = shell.run(command)?;
-            ensure!(ran.succeeded, "install cargo-mutants {VERSION}: {}", ran.output);
+            let result = shell.run(command)?;
+            ensure!(result.succeeded, "install cargo-mutants {VERSION}: {}", result.output);
         }
-        let nextest = shell.run(shell.cargo(["nextest", "--version"])).is_ok_and(|ran| ran.succeeded);
+        let nextest = shell.run(shell.cargo(["nextest", "--version"])).is_ok_and(|result| result.succeeded);
         Ok(Self { program, output, nextest })
     }
 
-    fn in_diff(&self, shell: &Shell, since: &str) -> Result<Vec<String>> {
+    fn diff_args(&self, shell: &Shell, since: &str) -> Result<Vec<String>> {
         let path = self.output.join("change.diff");
         fs::write(&path, diff(shell, since)?).with_context(|| format!("write {}", path.display()))?;
         Ok(vec!["--in-diff".to_owned(), path.display().to_string()])
     }
 
-    /// Skips the baseline, which other steps test. Parallel jobs each build in their own copy of the tree, while a
-    /// single job reuses the dependencies from its last run.
+    /// Builds the cargo-mutants command. It skips the run on unmodified code, which other steps test. Parallel jobs each
+    /// build in their own copy of the tree, while a single job reuses the dependencies from its last run.
     fn command(&self, shell: &Shell, args: &[String], single_job: bool) -> Command {
         let mut command = Command::new(&self.program);
         command.args([
@@ -184,7 +184,7 @@ impl Run {
 fn has_pinned_version(shell: &Shell, program: &Path) -> bool {
     let mut command = Command::new(program);
     command.args(["mutants", "--version"]);
-    shell.run(command).is_ok_and(|ran| ran.succeeded && ran.output.contains(VERSION))
+    shell.run(command).is_ok_and(|result| result.succeeded && result.output.contains(VERSION))
 }
 
 #[cfg(test)]

@@ -45,8 +45,8 @@ pub(crate) fn terraform(shell: &Shell, options: &Options) -> Result<ExitCode> {
     prepare(shell)?;
     let verdict = match options.apply {
         true => {
-            let work = Workspace::new(shell)?;
-            verdict(&work, apply::apply(shell, &work)?)
+            let workspace = Workspace::new(shell)?;
+            verdict(&workspace, apply::apply(shell, &workspace)?)
         }
         false => check(shell)?,
     };
@@ -69,14 +69,14 @@ pub(crate) fn path(shell: &Shell) -> Result<OsString> {
 
 /// Runs all checks. The examples are applied in parallel, because an apply mostly waits.
 pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
-    let work = Workspace::new(shell)?;
+    let workspace = Workspace::new(shell)?;
     thread::scope(|scope| {
-        let applied = scope.spawn(|| apply::apply(shell, &work));
-        let found = work.modules.iter().map(|module| check_module(shell, &work, module));
-        let mut found = found.collect::<Result<Vec<_>>>()?;
-        found.push(check_format(shell, &work)?);
-        found.extend(applied.join().expect("apply thread panicked")?);
-        Ok(verdict(&work, found))
+        let applied = scope.spawn(|| apply::apply(shell, &workspace));
+        let outcomes = workspace.modules.iter().map(|module| check_module(shell, &workspace, module));
+        let mut outcomes = outcomes.collect::<Result<Vec<_>>>()?;
+        outcomes.push(check_format(shell, &workspace)?);
+        outcomes.extend(applied.join().expect("apply thread panicked")?);
+        Ok(verdict(&workspace, outcomes))
     })
 }
 
@@ -86,11 +86,11 @@ enum Outcome {
     Failed(String),
 }
 
-fn verdict(work: &Workspace, found: Vec<Outcome>) -> StepResult {
-    let mut notes = vec![format!("with {}", work.terraform)];
+fn verdict(workspace: &Workspace, outcomes: Vec<Outcome>) -> StepResult {
+    let mut notes = vec![format!("with {}", workspace.terraform)];
     let mut problems = Vec::new();
-    for found in found {
-        match found {
+    for outcome in outcomes {
+        match outcome {
             Outcome::Passed(note) => notes.push(note),
             Outcome::Failed(problem) => problems.push(problem),
         }
@@ -134,9 +134,14 @@ fn folder(shell: &Shell) -> Result<PathBuf> {
 fn copy(shell: &Shell, to: &Path) -> Result<BTreeSet<PathBuf>> {
     let mut command = Command::new("git");
     command.args(["ls-files", "-z", "--cached", "--others", "--exclude-standard", "--"]).args(INPUTS);
-    let what = describe(&command);
-    let output = command.current_dir(shell.root()).output().with_context(|| format!("start {what}"))?;
-    ensure!(output.status.success(), "{what}: {}", String::from_utf8_lossy(&output.stderr).trim_end());
+    let command_line = describe(&command);
+    let output =
+        command.current_dir(shell.root()).output().with_context(|| format!("start {command_line}"))?;
+    ensure!(
+        output.status.success(),
+        "{command_line}: {}",
+        String::from_utf8_lossy(&output.stderr).trim_end()
+    );
     if to.exists() {
         fs::remove_dir_all(to).with_context(|| format!("remove {}", to.display()))?;
     }
@@ -154,22 +159,22 @@ fn copy(shell: &Shell, to: &Path) -> Result<BTreeSet<PathBuf>> {
     Ok(files)
 }
 
-fn check_format(shell: &Shell, work: &Workspace) -> Result<Outcome> {
-    let mut command = work.terraform.command(&work.root);
+fn check_format(shell: &Shell, workspace: &Workspace) -> Result<Outcome> {
+    let mut command = workspace.terraform.command(&workspace.root);
     command.args(["fmt", "-check", "-diff", "-recursive", "terraform"]);
-    let ran = shell.run(command)?;
-    Ok(match ran.succeeded {
+    let result = shell.run(command)?;
+    Ok(match result.succeeded {
         true => Outcome::Passed("all files are formatted".into()),
         false => Outcome::Failed(format!(
             "not formatted: run terraform fmt -recursive terraform\n{}",
-            ran.unprinted_output
+            result.unprinted_output
         )),
     })
 }
 
 /// Validates a module and runs its tests.
-fn check_module(shell: &Shell, work: &Workspace, module: &Path) -> Result<Outcome> {
-    let folder = work.root.join(module);
+fn check_module(shell: &Shell, workspace: &Workspace, module: &Path) -> Result<Outcome> {
+    let folder = workspace.root.join(module);
     let mut steps =
         vec![vec!["init", "-backend=false", "-input=false", "-no-color"], vec!["validate", "-no-color"]];
     if folder.join("tests").is_dir() {
@@ -177,18 +182,19 @@ fn check_module(shell: &Shell, work: &Workspace, module: &Path) -> Result<Outcom
     }
     let mut last = String::new();
     for step in steps {
-        let mut command = work.terraform.command(&folder);
+        let mut command = workspace.terraform.command(&folder);
         command.args(&step);
-        let ran = shell.run(command)?;
-        if !ran.succeeded {
+        let result = shell.run(command)?;
+        if !result.succeeded {
             return Ok(Outcome::Failed(format!(
                 "{}: terraform {}\n{}",
                 module.display(),
                 step[0],
-                ran.unprinted_output
+                result.unprinted_output
             )));
         }
-        last = ran.output.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or_default().to_owned();
+        last =
+            result.output.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or_default().to_owned();
     }
     let last = last.trim_start_matches("Success! ");
     Ok(Outcome::Passed(format!("{}: {last}", module.display())))

@@ -19,7 +19,7 @@ use self::programs::Program;
 pub(crate) use self::{
     group::Group,
     runner::{Attempt, Runner, Test},
-    sources::{Suite, not_built},
+    sources::{Suite, unbuilt_tests},
 };
 use crate::{
     released,
@@ -30,9 +30,9 @@ use crate::{
 /// The step `test`: all that `cargo test` runs.
 pub(crate) fn check_standard(shell: &Shell, run: &Run) -> Result<StepResult> {
     if !matches!(run.tier, Tier::Quick(_)) {
-        let ran = shell.compile(shell.cargo(["test", "--quiet", "--locked", "--workspace", "--doc"]))?;
-        if !ran.succeeded {
-            return Ok(ran.into());
+        let result = shell.compile(shell.cargo(["test", "--quiet", "--locked", "--workspace", "--doc"]))?;
+        if !result.succeeded {
+            return Ok(result.into());
         }
     }
     check(shell, run, Group::Standard)
@@ -47,7 +47,7 @@ pub(crate) fn check(shell: &Shell, run: &Run, group: Group) -> Result<StepResult
     }
     let programs = programs::build(shell, programs::build_command(shell, run.tier))?;
     let mut tests = programs::list(&programs);
-    let mut problems = not_built(shell.root(), Suite::Default, &programs, run.tier)?;
+    let mut problems = unbuilt_tests(shell.root(), Suite::Default, &programs, run.tier)?;
     match run.tier {
         Tier::Quick(changes) => tests.retain(|test| changes.selects(test)),
         _ => problems.extend(promises::check(shell.root(), &tests)?),
@@ -57,8 +57,8 @@ pub(crate) fn check(shell: &Shell, run: &Run, group: Group) -> Result<StepResult
     }
     tests.retain(|test| test.group() == group);
     let run_tests = || Runner::new(run).run(shell, tests);
-    // Only this group runs long enough to hide a build.
-    if group == Group::Extended { shell.testing(run_tests) } else { run_tests() }
+    // Only this group runs long enough for a background build to finish meanwhile.
+    if group == Group::Extended { shell.with_scheduled_build(run_tests) } else { run_tests() }
 }
 
 /// Runs all tests of a suite that needs more than Rust. The builds may include the programs of other suites.
@@ -72,7 +72,7 @@ pub(crate) fn check_suite(
     for build in builds {
         programs.extend(programs::build(shell, build)?);
     }
-    let problems = not_built(shell.root(), suite, &programs, &Tier::All)?;
+    let problems = unbuilt_tests(shell.root(), suite, &programs, &Tier::All)?;
     if !problems.is_empty() {
         return Ok(StepResult::from_problems(problems));
     }

@@ -39,9 +39,9 @@ impl Tool {
         eprintln!("installing {name} {version} with cargo in {}", folder.display());
         let mut command = shell.cargo(["install", "--locked", name, "--version", version]);
         command.arg("--root").arg(&folder);
-        let what = describe(&command);
-        let ran = shell.compile(command)?;
-        ensure!(ran.succeeded, "{what}\n{}", ran.unprinted_output);
+        let command_line = describe(&command);
+        let result = shell.compile(command)?;
+        ensure!(result.succeeded, "{command_line}\n{}", result.unprinted_output);
         Ok(program)
     }
 }

@@ -119,7 +119,7 @@ pub(crate) fn verify(shell: &Shell, options: &Options) -> Result<ExitCode> {
     let keep_going = options.keep_going || is_all;
     let time_limit = Duration::from_mins(options.minutes.into());
     let started = Instant::now();
-    let mut ran = Vec::new();
+    let mut steps_run = Vec::new();
     let mut failed = Vec::new();
     for step in steps {
         if !plan::has_time(step, &tier, time_limit.saturating_sub(started.elapsed())) {
@@ -131,7 +131,7 @@ pub(crate) fn verify(shell: &Shell, options: &Options) -> Result<ExitCode> {
         }
         let result =
             run_step(shell, step, &Run { tier: &tier, keep_going, repeat: &progress.open[step.name] })?;
-        ran.push(step.name);
+        steps_run.push(step.name);
         if is_all {
             progress.record(step.name, &result);
             progress.save(&progress_file)?;
@@ -144,7 +144,8 @@ pub(crate) fn verify(shell: &Shell, options: &Options) -> Result<ExitCode> {
         }
     }
 
-    let left_out: Vec<&str> = STEPS.iter().map(|step| step.name).filter(|name| !ran.contains(name)).collect();
+    let left_out: Vec<&str> =
+        STEPS.iter().map(|step| step.name).filter(|name| !steps_run.contains(name)).collect();
     if !options.failed && options.only.is_empty() {
         println!("steps left out: {}", left_out.join(", "));
     }
@@ -168,7 +169,7 @@ fn list(steps: &[&Step], tier: &Tier) {
     for step in steps {
         let label =
             if plan::has_time(step, tier, Duration::ZERO) { step.when.label() } else { "if time".to_owned() };
-        // The reader may be `head`.
+        // Ignore a closed pipe, as with `| head`.
         let _ = writeln!(io::stdout(), "{:<14}{label:<11}{}", step.name, step.about);
     }
 }
@@ -202,9 +203,9 @@ fn run_step(shell: &Shell, step: &Step, run: &Run) -> Result<StepResult> {
     let result = prepared.and_then(|()| (step.run)(shell, run));
     let result = result.unwrap_or_else(|error| StepResult::Failed { report: format!("{error:#}") });
     let mut took = seconds(started.elapsed());
-    let compiled = shell.take_compiled();
-    if !compiled.is_zero() {
-        took = format!("{took}, {} of it compiling", seconds(compiled));
+    let compile_time = shell.take_compile_time();
+    if !compile_time.is_zero() {
+        took = format!("{took}, {} of it compiling", seconds(compile_time));
     }
     if shell.verbose() {
         print!("{} … ", step.name);

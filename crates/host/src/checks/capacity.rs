@@ -7,12 +7,12 @@ use super::listeners::{is_taken, listeners_at, with_owner};
 /// Why a copy of these processes cannot start at these addresses, if it cannot.
 pub(crate) fn second_copy_obstacle(addresses: &[SocketAddr], pids: BTreeSet<u32>) -> Option<String> {
     let Some(taken) = addresses.iter().find(|address| is_taken(**address)) else {
-        return lacks_memory(Path::new("/proc"), pids);
+        return memory_obstacle(Path::new("/proc"), pids);
     };
-    let by = listeners_at(&[*taken])
+    let holder = listeners_at(&[*taken])
         .pop()
-        .map_or_else(|| "a connection".to_owned(), |by| with_owner(by).to_string());
-    Some(format!("port {} is taken by {by}: free the port", taken.port()))
+        .map_or_else(|| "a connection".to_owned(), |holder| with_owner(holder).to_string());
+    Some(format!("port {} is taken by {holder}: free the port", taken.port()))
 }
 
 /// The ports that the kernel picks from for outgoing connections.
@@ -24,15 +24,15 @@ pub(crate) fn outgoing_ports() -> Option<RangeInclusive<u16>> {
 
 /// Returns a message if a second copy of these processes would not fit in memory. Ignores mapped files, which the
 /// kernel can evict and counts as available.
-fn lacks_memory(proc: &Path, pids: BTreeSet<u32>) -> Option<String> {
-    let free = number(&proc.join("meminfo"), "MemAvailable:")?;
-    // A second copy of every process on the host would fit.
-    if number(&proc.join("meminfo"), "AnonPages:")? <= free {
+fn memory_obstacle(proc: &Path, pids: BTreeSet<u32>) -> Option<String> {
+    let free = read_proc_field(&proc.join("meminfo"), "MemAvailable:")?;
+    // Skip the scan of `/proc` if even a second copy of every process on the host would fit.
+    if read_proc_field(&proc.join("meminfo"), "AnonPages:")? <= free {
         return None;
     }
     // Use the proportional set size (PSS), because forked workers share pages.
-    let of = |pid: &u32| number(&proc.join(format!("{pid}/smaps_rollup")), "Pss_Anon:");
-    let used: u64 = with_descendants(proc, pids).iter().filter_map(of).sum();
+    let memory_of = |pid: &u32| read_proc_field(&proc.join(format!("{pid}/smaps_rollup")), "Pss_Anon:");
+    let used: u64 = with_descendants(proc, pids).iter().filter_map(memory_of).sum();
     // The message has no figures, because every distinct reason adds an entry to the log.
     (free < used).then(|| {
         "the service uses more memory than is available for a second copy: free some memory".to_owned()
@@ -42,7 +42,7 @@ fn lacks_memory(proc: &Path, pids: BTreeSet<u32>) -> Option<String> {
 pub(super) fn with_descendants(proc: &Path, mut pids: BTreeSet<u32>) -> BTreeSet<u32> {
     let all = fs::read_dir(proc).into_iter().flatten().flatten().filter_map(|entry| {
         let pid: u32 = entry.file_name().to_str()?.parse().ok()?;
-        Some((pid, u32::try_from(number(&entry.path().join("status"), "PPid:")?).ok()?))
+        Some((pid, u32::try_from(read_proc_field(&entry.path().join("status"), "PPid:")?).ok()?))
     });
     let mut others: Vec<(u32, u32)> = all.collect();
     while let Some(at) = others.iter().position(|(_, parent)| pids.contains(parent)) {
@@ -51,7 +51,8 @@ pub(super) fn with_descendants(proc: &Path, mut pids: BTreeSet<u32>) -> BTreeSet
     pids
 }
 
-pub(super) fn number(file: &Path, key: &str) -> Option<u64> {
+/// Reads the number that follows `key` in a file of `/proc`.
+pub(super) fn read_proc_field(file: &Path, key: &str) -> Option<u64> {
     let text = fs::read_to_string(file).ok()?;
     text.lines().find_map(|line| line.strip_prefix(key))?.split_whitespace().next()?.parse().ok()
 }
@@ -72,7 +73,7 @@ mod tests {
         for (free, lacks) in [(299, true), (300, false)] {
             fs::write(proc.path().join("meminfo"), format!("MemAvailable: {free} kB\nAnonPages: 400 kB\n"))
                 .unwrap();
-            assert_eq!(lacks_memory(proc.path(), [20].into()).is_some(), lacks, "{free} kB");
+            assert_eq!(memory_obstacle(proc.path(), [20].into()).is_some(), lacks, "{free} kB");
         }
     }
 
@@ -81,7 +82,7 @@ mod tests {
         for (file, key) in
             [("meminfo", "MemAvailable:"), ("meminfo", "AnonPages:"), ("self/smaps_rollup", "Pss_Anon:")]
         {
-            assert!(number(&Path::new("/proc").join(file), key) > Some(0), "{key}");
+            assert!(read_proc_field(&Path::new("/proc").join(file), key) > Some(0), "{key}");
         }
     }
 }

@@ -18,10 +18,10 @@ use crate::{
     writable::Folders,
 };
 
-/// The details of a push. Checks after the push use the default.
+/// The details of a push that affect the checks. Checks that run later, such as before a start, use `default()`.
 #[derive(Debug, Default)]
 pub struct PushOptions {
-    /// The policy key, if the push changes it.
+    /// The new value of the policy key `beside`, if the push changes it.
     pub beside: Option<bool>,
     pub services: Vec<ServiceName>,
     /// The `USER` of an image, if this host has the upload.
@@ -55,7 +55,7 @@ pub fn obstacle(
         ));
     }
     if let Some(why) =
-        release.id.is_image().then(|| image::host_obstacle(&host.placed(&definition))).flatten()
+        release.id.is_image().then(|| image::host_obstacle(&host.with_placement(&definition))).flatten()
     {
         return Some(why);
     }
@@ -65,27 +65,28 @@ pub fn obstacle(
         ledger::load(&ledger::service_dir(&settings.agent.state_dir, name)).ok().filter(has_definitions);
     let problem = host.conflict(&definition).or_else(|| {
         let ledger = ledger?;
-        let (now, next) = (placed(host, name, ledger.front_release()), host.placed(&definition));
-        if let (Some(port), None, None) = (now.port(), next.port(), release.service(name)) {
+        let current = with_release_placement(host, name, ledger.front_release());
+        let next = host.with_placement(&definition);
+        if let (Some(port), None, None) = (current.port(), next.port(), release.service(name)) {
             return Some(format!("it would lose the port {port} that the current release sets; set service.{name}.port on the hosts"));
         }
         let overlaps = host.beside.is_some() && push.beside.unwrap_or(ledger.policy.beside);
         let is_serving = !ledger.is_idle();
-        let moved = is_serving.then(|| move_obstacle(name, host, (&now, &next), overlaps)).flatten();
-        let own = if is_serving { addresses(&now) } else { Vec::new() };
-        let added: Vec<_> = addresses(&next).into_iter().filter(|address| !own.contains(address)).collect();
+        let move_problem = is_serving.then(|| move_obstacle(name, host, (&current, &next), overlaps)).flatten();
+        let current_addresses = if is_serving { addresses(&current) } else { Vec::new() };
+        let added: Vec<_> = addresses(&next).into_iter().filter(|address| !current_addresses.contains(address)).collect();
         let is_defined = definition.port.or(definition.instances).is_some();
-        let taken = || is_defined.then(|| taken_port(settings, (name, &next), release, push, &added)).flatten();
-        // A cgroup may enforce the other limits.
+        let port_problem = || is_defined.then(|| taken_port(settings, (name, &next), release, push, &added)).flatten();
+        // Check only these two limits here, because a cgroup may enforce the others.
         let Limits { open_files, core_bytes, .. } = definition.limits;
-        let excessive = || limits::obstacle(&Limits { open_files, core_bytes, ..Limits::default() }, None);
+        let limit_problem = || limits::obstacle(&Limits { open_files, core_bytes, ..Limits::default() }, None);
         let has_batches = next.instances_at_once.is_some_and(|batch| batch < next.instances);
         let runs_twice = is_serving && (overlaps || has_batches);
         let folders = || folder_obstacle(settings, (name, host), (release, &definition), runs_twice);
         let sharing = || crate::sharing::obstacles::find(settings, name, release, push);
-        moved.or_else(taken).or_else(excessive).or_else(sharing).or_else(folders)
+        move_problem.or_else(port_problem).or_else(limit_problem).or_else(sharing).or_else(folders)
     })?;
-    let lacks_port = definition.probe.is_some() && host.placed(&definition).port().is_none();
+    let lacks_port = definition.probe.is_some() && host.with_placement(&definition).port().is_none();
     Some(match release.service(name) {
         Some(_) if release.services().next().is_none() && lacks_port => format!(
             "the image exposes only low ports, but it cannot listen below {}; make it listen on PORT, and set a port \
@@ -122,7 +123,8 @@ pub fn https_port_obstacle(
     })
 }
 
-/// Warns if the release multiplies a limit of the host, because each instance gets all of it.
+/// Warns if the release asks for several instances while the host sets a memory or process limit. The limit applies
+/// per instance, so the release multiplies the total.
 #[must_use]
 pub fn limits_warning(host: &Service, name: &ServiceName, release: &Release) -> Option<String> {
     let instances =
@@ -136,7 +138,8 @@ pub fn limits_warning(host: &Service, name: &ServiceName, release: &Release) -> 
     })
 }
 
-/// Names the keys of the release's definition that the host sets to other values. The text follows the host's name.
+/// Names the keys of the release's definition that the host sets to other values. The text is printed after the host's
+/// name.
 #[must_use]
 pub fn override_warning(host: &Service, name: &ServiceName, release: &Release) -> Option<String> {
     let keys = host.overrides(&Definition::of(release, name, &Default::default()).ok()?);
@@ -150,19 +153,19 @@ pub fn override_warning(host: &Service, name: &ServiceName, release: &Release) -
 
 /// The host's settings, with the port and instances of the release.
 #[must_use]
-pub fn placed(host: &Service, name: &ServiceName, release: Option<&Release>) -> Service {
+pub fn with_release_placement(host: &Service, name: &ServiceName, release: Option<&Release>) -> Service {
     let definition = release.and_then(|release| Definition::of(release, name, &host.host_keys).ok());
-    host.placed(&definition.unwrap_or_default())
+    host.with_placement(&definition.unwrap_or_default())
 }
 
-/// Like [`placed`], for the release in this host's ledger.
+/// Like [`with_release_placement`], for the release in this host's ledger.
 #[must_use]
-pub fn as_serving(settings: &Settings, name: &ServiceName, host: &Service) -> Service {
+pub fn serving_settings(settings: &Settings, name: &ServiceName, host: &Service) -> Service {
     let ledger = ledger::load(&ledger::service_dir(&settings.agent.state_dir, name)).unwrap_or_default();
-    placed(host, name, ledger.front_release())
+    with_release_placement(host, name, ledger.front_release())
 }
 
-/// The ports of all instances, on both sides.
+/// The ports of all instances, including their second ports for blue-green updates.
 #[must_use]
 pub fn assigned_ports(service: &Service) -> BTreeSet<u16> {
     service
@@ -177,29 +180,32 @@ fn instance_ports(first: u16, service: &Service) -> impl Iterator<Item = u16> {
     (first..=u16::MAX).take(service.instances.into())
 }
 
+/// Why the service's port, instances or socket cannot change from `current` to `next`. `overlaps` is set if both
+/// releases run at the same time.
 fn move_obstacle(
     name: &ServiceName,
     host: &Service,
-    (now, next): (&Service, &Service),
+    (current, next): (&Service, &Service),
     overlaps: bool,
 ) -> Option<String> {
     let changes = [
-        ("port", now.address != next.address),
-        ("instances", now.instances != next.instances),
-        ("socket", now.programs.holds_socket != next.programs.holds_socket),
+        ("port", current.address != next.address),
+        ("instances", current.instances != next.instances),
+        ("socket", current.programs.holds_socket != next.programs.holds_socket),
     ];
-    // If the serving release has a conflict, the host's files have lost their port before a release has set it.
+    // Allow any change if `current` is itself invalid. That happens if the port was removed from the host's files
+    // before any release defined it.
     let (key, _) = changes
         .into_iter()
-        .find(|(_, differs)| *differs && now.conflict(&Definition::default()).is_none())?;
-    let fixed = match &host.balancer {
+        .find(|(_, differs)| *differs && current.conflict(&Definition::default()).is_none())?;
+    let fixed_reason = match &host.balancer {
         Some(Balancer::Check(_)) if key != "socket" => Some("the balancer has a fixed list of ports"),
         Some(Balancer::Aws { groups }) if key == "port" && groups.iter().any(|group| group.port != 0) => {
             Some("a target group has its own port")
         }
         _ => None,
     };
-    match fixed {
+    match fixed_reason {
         Some(why) => Some(format!(
             "{key} changes, but {why}; keep the old value, or update the balancer and set service.{name}.{key} on the hosts"
         )),
@@ -230,8 +236,10 @@ fn taken_port(
         if let Some(Balancer::Check(check)) = &host.balancer {
             reserved.insert(check.listen.port(), format!("the health check of {other}"));
         }
-        let pushed = push.includes(release, other).then(|| placed(host, other, Some(release)));
-        for service in pushed.into_iter().chain([as_serving(settings, other, host)]).filter(|_| other != name)
+        let pushed =
+            push.includes(release, other).then(|| with_release_placement(host, other, Some(release)));
+        for service in
+            pushed.into_iter().chain([serving_settings(settings, other, host)]).filter(|_| other != name)
         {
             let ports = assigned_ports(&service).into_iter();
             reserved.extend(ports.map(|port| (port, format!("the service {other}"))));
@@ -239,17 +247,18 @@ fn taken_port(
     }
     let keepers = ledger::service_dir(&settings.agent.state_dir, name);
     let listener = || {
-        let foreign = listeners_at(added).into_iter().map(with_owner).find(|found| {
-            found.service().as_ref() != Some(name) && !found.is_passed_to_service(Some(&keepers))
+        let foreign = listeners_at(added).into_iter().map(with_owner).find(|candidate| {
+            candidate.service().as_ref() != Some(name) && !candidate.is_passed_to_service(Some(&keepers))
         })?;
         Some((foreign.address.port(), foreign.to_string()))
     };
-    let (port, by) =
+    let (port, holder) =
         added.iter().find_map(|it| Some((it.port(), reserved.get(&it.port())?.clone()))).or_else(listener)?;
-    Some(format!("port {port} is taken by {by}; choose another port"))
+    Some(format!("port {port} is taken by {holder}; choose another port"))
 }
 
-/// `runs_twice`: the old release still runs when the new one starts.
+/// Why the release cannot get its persistent folders. `runs_twice` is set if the old release still runs when the new
+/// one starts.
 fn folder_obstacle(
     settings: &Settings,
     (name, host): (&ServiceName, &Service),
@@ -258,14 +267,14 @@ fn folder_obstacle(
 ) -> Option<String> {
     definition.persistent.first()?;
     let check = |folders: &Folders<'_>| {
-        let moving = folders.to_take_over(definition).filter(|_| runs_twice).map(|path| {
+        let takeover_problem = folders.to_take_over(definition).filter(|_| runs_twice).map(|path| {
             format!(
                 "the release has another user, who cannot get the persistent folder {} while the old release runs; \
                  push with a policy that has beside = false, and without instances_at_once",
                 path.display()
             )
         });
-        folders.obstacle(definition).or(moving)
+        folders.obstacle(definition).or(takeover_problem)
     };
     let resolver = Resolver::new(settings, name, host);
     // An image's user is known only once it is unpacked.

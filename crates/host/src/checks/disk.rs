@@ -26,14 +26,15 @@ pub(crate) fn check_space(directory: &Path) -> Findings {
     let Ok(stats) = rustix::fs::statvfs(existing) else { return Findings::default() };
     let free = stats.f_bavail.saturating_mul(stats.f_frsize);
     let inodes = if stats.f_files == 0 { u64::MAX } else { stats.f_favail };
-    if LOW_BYTES <= free && LOW_INODES <= inodes {
+    if free >= LOW_BYTES && inodes >= LOW_INODES {
         return Findings::default();
     }
     let has_reserve =
         reserve::bytes_left(directory) >= CHANGE_BYTES && reserve::inodes_left(directory) >= CHANGE_INODES;
     needs_reserve(directory).filter(|_| !has_reserve).map_or_else(
         || {
-            let (free, path) = (free >> 20, directory.display());
+            let free = free >> 20;
+            let path = directory.display();
             Findings::warning(format!(
                 "the disk that holds {path} is nearly full: {free} MiB and {inodes} inodes are left"
             ))
@@ -42,12 +43,12 @@ pub(crate) fn check_space(directory: &Path) -> Findings {
     )
 }
 
-/// Returns a message if a change could not finish without the reserve. A test write alone may succeed by chance, in
-/// space that the reserve has just released.
+/// Returns a message if a change could not finish without the disk reserve, the space that the agent sets aside for
+/// when the disk is full. A test write alone may succeed by chance, in space that the reserve has just released.
 pub(crate) fn needs_reserve(directory: &Path) -> Option<String> {
     let stats = rustix::fs::statvfs(nearest_existing(directory)).ok()?;
     let is_short = stats.f_blocks > 0 && stats.f_bfree.saturating_mul(stats.f_frsize) < CHANGE_BYTES;
-    if is_short { Some(message(directory, "is full")) } else { full(directory) }
+    if is_short { Some(message(directory, "is full")) } else { disk_full_message(directory) }
 }
 
 /// Whether the disk has room for this many complete reserves. Space that only root may use does not count, because
@@ -60,7 +61,7 @@ pub fn has_room(directory: &Path, reserves: u64) -> bool {
 }
 
 /// Returns a message if the directory's disk is too full to write to. The test file is unnamed, so it leaves no trace.
-pub fn full(directory: &Path) -> Option<String> {
+pub fn disk_full_message(directory: &Path) -> Option<String> {
     let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
     let written = rustix::fs::openat(CWD, nearest_existing(directory), flags, Mode::RUSR | Mode::WUSR)
         .and_then(|file| rustix::io::write(file, &BLOCK));

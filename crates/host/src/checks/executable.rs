@@ -39,10 +39,14 @@ pub(super) fn check(file: &Path, name: &str, context: &ExecContext<'_>) -> Findi
     check_file(file, name, context, MAX_SCRIPT_DEPTH)
 }
 
-fn check_file(file: &Path, name: &str, context: &ExecContext<'_>, scripts: usize) -> Findings {
-    // The store repairs a modified release before it runs, but nothing repairs an interpreter.
-    let problem =
-        if scripts == MAX_SCRIPT_DEPTH { Findings::warning::<String> } else { Findings::obstacle::<String> };
+fn check_file(file: &Path, name: &str, context: &ExecContext<'_>, depth_left: usize) -> Findings {
+    // A problem with the release's own file is only a warning, because the store repairs a modified release before it
+    // runs. Nothing repairs an interpreter, so there it is an obstacle.
+    let problem = if depth_left == MAX_SCRIPT_DEPTH {
+        Findings::warning::<String>
+    } else {
+        Findings::obstacle::<String>
+    };
     match fs::metadata(file) {
         Err(error) if is_missing(&error) => return problem(format!("{name} does not exist")),
         Err(error) => return Findings::warning(format!("{name} cannot be inspected: {error}")),
@@ -62,7 +66,7 @@ fn check_file(file: &Path, name: &str, context: &ExecContext<'_>, scripts: usize
         return Findings::obstacle(format!("{name} is empty"));
     }
     if let Some(line) = head.strip_prefix(b"#!") {
-        return check_script(line, name, context, scripts);
+        return check_script(line, name, context, depth_left);
     }
     if head.starts_with(b"\x7fELF") {
         return check_elf(&opened, &head, name);
@@ -83,7 +87,7 @@ fn is_missing(error: &std::io::Error) -> bool {
 }
 
 /// `line` is the rest of the file's head after `#!`.
-fn check_script(line: &[u8], name: &str, context: &ExecContext<'_>, scripts: usize) -> Findings {
+fn check_script(line: &[u8], name: &str, context: &ExecContext<'_>, depth_left: usize) -> Findings {
     let Some(end) = line.iter().position(|byte| *byte == b'\n') else {
         return Findings::warning(format!("the first line of {name} is longer than the kernel reads"));
     };
@@ -115,7 +119,7 @@ fn check_script(line: &[u8], name: &str, context: &ExecContext<'_>, scripts: usi
         );
         return if refuses_cr(&path) { Findings::obstacle(text) } else { Findings::warning(text) };
     }
-    match scripts.checked_sub(1) {
+    match depth_left.checked_sub(1) {
         Some(left) => {
             check_file(&path, &format!("{interpreter_name}, the interpreter of {name},"), context, left)
         }
@@ -125,9 +129,9 @@ fn check_script(line: &[u8], name: &str, context: &ExecContext<'_>, scripts: usi
 
 fn missing_interpreter(name: &str, interpreter: &str) -> String {
     match interpreter.strip_suffix('\r') {
-        Some(meant) => format!(
+        Some(intended) => format!(
             "the first line of {name} ends with CR LF (a Windows line ending), so the CR becomes part of the name of the interpreter \
-             {meant:?}, which is then not found; save it with LF line endings"
+             {intended:?}, which is then not found; save it with LF line endings"
         ),
         None => format!("{interpreter}, the interpreter in the first line of {name}, was not found"),
     }
@@ -158,12 +162,12 @@ fn is_on_path(command: &str, path: &str) -> bool {
 }
 
 fn check_elf(file: &File, head: &[u8], name: &str) -> Findings {
-    let number = |at: usize| Some(u16::from_le_bytes(head.get(at..at + 2)?.try_into().ok()?));
+    let read_u16 = |at: usize| Some(u16::from_le_bytes(head.get(at..at + 2)?.try_into().ok()?));
     // Only 64-bit little-endian ELF is checked. Other formats are rare, and any problem shows when the program starts.
     let is_known = head.get(4..6) == Some(&[2, 1]);
-    if let (Some(machine), Some((own, other))) = (number(18), MACHINE)
-        && machine != own
-        && machine != other
+    if let (Some(machine), Some((native, compatible))) = (read_u16(18), MACHINE)
+        && machine != native
+        && machine != compatible
     {
         let text =
             format!("{name} was built for another CPU architecture; this host is {}", std::env::consts::ARCH);
@@ -183,18 +187,22 @@ fn check_elf(file: &File, head: &[u8], name: &str) -> Findings {
 
 /// The dynamic loader (`PT_INTERP`) of a 64-bit program.
 fn loader(file: &File, head: &[u8]) -> Option<PathBuf> {
-    let long = |from: &[u8], at: usize| Some(u64::from_le_bytes(from.get(at..at + 8)?.try_into().ok()?));
-    let short = |at: usize| Some(u16::from_le_bytes(head.get(at..at + 2)?.try_into().ok()?));
-    let (table, size, count) = (long(head, 32)?, short(54)?, short(56)?);
-    (0..u64::from(count.min(64))).find_map(|number| {
+    let read_u64 =
+        |bytes: &[u8], at: usize| Some(u64::from_le_bytes(bytes.get(at..at + 8)?.try_into().ok()?));
+    let read_u16 = |at: usize| Some(u16::from_le_bytes(head.get(at..at + 2)?.try_into().ok()?));
+    let table = read_u64(head, 32)?;
+    let size = read_u16(54)?;
+    let count = read_u16(56)?;
+    (0..u64::from(count.min(64))).find_map(|index| {
         let mut entry = [0; 56];
-        file.read_exact_at(&mut entry, table.checked_add(number * u64::from(size))?).ok()?;
+        file.read_exact_at(&mut entry, table.checked_add(index * u64::from(size))?).ok()?;
         if entry[..4] != [3, 0, 0, 0] {
             return None;
         }
-        let length = usize::try_from(long(&entry, 32)?).ok().filter(|length| (2..=4096).contains(length))?;
+        let length =
+            usize::try_from(read_u64(&entry, 32)?).ok().filter(|length| (2..=4096).contains(length))?;
         let mut path = vec![0; length];
-        file.read_exact_at(&mut path, long(&entry, 8)?).ok()?;
+        file.read_exact_at(&mut path, read_u64(&entry, 8)?).ok()?;
         let path = path.split(|byte| *byte == 0).next()?;
         Some(PathBuf::from(std::ffi::OsStr::from_bytes(path)))
     })

@@ -1,7 +1,8 @@
 //! Checks the ports that an image exposes, other than `PORT`.
 //!
-//! Images share the host's network. If php-fpm cannot bind its port, nginx uses that of another application, and passes
-//! its probe. `EXPOSE` is only a hint, though, and an image cannot drop one of its base: hence `unused_ports`.
+//! Images share the host's network. If an image's php-fpm cannot bind its port, the image's nginx connects to another
+//! application's php-fpm instead, and still passes its probe. But `EXPOSE` is only a hint, and an image cannot remove a
+//! port that its base image exposes. So `container.unused_ports` lists the ports to leave out of this check.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +13,7 @@ use super::{
     Listener,
     definition::{PushOptions, assigned_ports},
     image::lowest_port,
-    listeners::{all_listeners, named_ports},
+    listeners::{all_listeners, format_ports},
     with_owner,
 };
 use crate::ledger;
@@ -21,7 +22,7 @@ use crate::ledger;
 #[derive(Debug, Default)]
 pub struct PortFindings {
     pub obstacle: Option<String>,
-    /// Each text follows the host's name.
+    /// Each warning is printed after the host's name.
     pub warnings: Vec<String>,
 }
 
@@ -32,7 +33,8 @@ pub(crate) fn of_image(mut config: ociimage::Config) -> BTreeSet<u16> {
     config.ports
 }
 
-/// Names the ports in `exposed` that the service does not get, and the programs that hold them. Blocks.
+/// Reports the ports in `exposed` that are not assigned to the service, and the programs that listen on them. Does
+/// blocking I/O.
 #[must_use]
 pub fn check(
     settings: &Settings,
@@ -44,7 +46,8 @@ pub fn check(
     let run = || {
         let host = settings.services.get(name)?;
         let definition = Definition::of(release, name, &host.host_keys).ok()?;
-        let check = Check { settings, name, release, push, service: host.placed(&definition), definition };
+        let check =
+            Check { settings, name, release, push, service: host.with_placement(&definition), definition };
         let ignored = check.ignored(exposed);
         (!ignored.is_empty()).then(|| check.findings(&ignored))
     };
@@ -85,7 +88,7 @@ impl Check<'_> {
     fn findings(&self, ignored: &BTreeSet<u16>) -> PortFindings {
         let name = self.name;
         let lowest = lowest_port();
-        let mut found =
+        let mut findings =
             PortFindings { obstacle: None, warnings: vec![self.ignored_warning(ignored, lowest)] };
         let ledger = self.ledger(name);
         let is_running = ledger.releases().any(|it| it.id == self.release.id);
@@ -95,27 +98,27 @@ impl Check<'_> {
             // The address on which the image would listen is unknown, so any listener counts.
             let on_port = listeners.iter().filter(|it| it.address.port() == port).cloned();
             match on_port.filter_map(|it| self.holder(&with_owner(it))).max() {
-                Some((Holder::SameService, _)) if overlaps => found.warnings.push(format!(
+                Some((Holder::SameService, _)) if overlaps => findings.warnings.push(format!(
                     "starts {name} beside its old release, which holds the exposed port {port}, so the new one cannot \
                      listen there. Use a Unix socket for it, or a policy with beside = false"
                 )),
                 Some((Holder::SameService, _)) | None => (),
-                Some((Holder::OtherApplication, by)) if self.definition.container && !is_running => {
+                Some((Holder::OtherApplication, holder)) if self.definition.container && !is_running => {
                     let unused: Vec<&u16> = self.definition.unused_ports.iter().chain([&port]).collect();
-                    found.obstacle.get_or_insert(format!(
-                        "the image exposes port {port}, which is taken by {by}, so {name} could reach that program \
+                    findings.obstacle.get_or_insert(format!(
+                        "the image exposes port {port}, which is taken by {holder}, so {name} could reach that program \
                          instead of its own. Make sure that the image does not use that port; a Unix socket can \
                          replace it. Then set container = {{ unused_ports = {unused:?} }} under [service.{name}] in {}",
                         manifest::FILE
                     ));
                 }
-                Some((_, by)) => found.warnings.push(format!(
-                    "has the exposed port {port} taken by {by}. If {name} uses that port, it reaches that program \
+                Some((_, holder)) => findings.warnings.push(format!(
+                    "has the exposed port {port} taken by {holder}. If {name} uses that port, it reaches that program \
                      instead of its own: change it to a Unix socket or a free port"
                 )),
             }
         }
-        found
+        findings
     }
 
     fn ignored_warning(&self, ignored: &BTreeSet<u16>, lowest: u16) -> String {
@@ -124,7 +127,7 @@ impl Check<'_> {
             Some(port) => format!("{name} must listen on PORT, which is {port}"),
             None => format!("{name} has no port"),
         };
-        let mut sentences = vec![format!("ignores the image's exposed {}: {rule}", named_ports(ignored))];
+        let mut sentences = vec![format!("ignores the image's exposed {}: {rule}", format_ports(ignored))];
         let (low, usable): (BTreeSet<u16>, BTreeSet<u16>) = ignored.iter().partition(|port| **port < lowest);
         if !low.is_empty() {
             sentences.push(format!("An image cannot listen below {lowest}"));
@@ -133,7 +136,7 @@ impl Check<'_> {
         if instances > 1 && !usable.is_empty() {
             sentences.push(format!(
                 "Only one of its {instances} instances can listen on {}",
-                named_ports(&usable)
+                format_ports(&usable)
             ));
         }
         if self.definition.container {
@@ -142,7 +145,8 @@ impl Check<'_> {
         sentences.join(". ")
     }
 
-    /// The holder's relation to the service, and its name. It has no pid, so that hosts give the same text.
+    /// The relation of the listener's owner to this service, and the owner's name. The name omits the pid, so that all
+    /// hosts report the same text.
     fn holder(&self, listener: &Listener) -> Option<(Holder, String)> {
         let holds_socket = |name: &&ServiceName| {
             let keepers = ledger::service_dir(&self.settings.agent.state_dir, name);
@@ -154,7 +158,7 @@ impl Check<'_> {
             // Without an owner, the listener may just have been closed.
             let is_open = listener.owner.is_some() || all_listeners().any(|it| it.socket == listener.socket);
             let program = listener.owner.as_ref().map_or("another program", |owner| &owner.name);
-            return is_open.then(|| (Holder::OtherApplication, model::output::neutral(program).to_string()));
+            return is_open.then(|| (Holder::OtherApplication, model::output::sanitize(program).to_string()));
         };
         let relation = if service == *self.name {
             Holder::SameService

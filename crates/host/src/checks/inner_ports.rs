@@ -1,7 +1,8 @@
-//! Detects a second copy of a service that may depend on a port of the first, as nginx does on php-fpm.
+//! Detects, during a blue-green update, that the new copy of a service may depend on an internal port of the old copy.
+//! For example, the new nginx uses the old php-fpm if its own php-fpm could not bind the port.
 //!
-//! Such a copy passes its probe until the first one stops. The ports may be random or derived from `PORT`, so they are
-//! only counted.
+//! The new copy then passes its probe only until the old copy stops. Internal ports may be random or derived from
+//! `PORT`, so this compares only how many each copy listens on.
 
 use std::{collections::BTreeSet, fs, path::Path};
 

@@ -6,7 +6,7 @@ use model::ServiceName;
 use supervisor::table_address as address;
 use tokio::net::TcpSocket;
 
-use super::capacity::number;
+use super::capacity::read_proc_field;
 
 /// A socket that accepts connections.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,14 +37,16 @@ impl fmt::Display for Listener {
 }
 
 impl Listener {
-    /// The service that the owner belongs to. Ancestors count, because nginx and php-fpm overwrite their environment.
+    /// The service that the owner belongs to, from its environment. Also searches the owner's ancestors, because nginx
+    /// and php-fpm overwrite their environment.
     pub(super) fn service(&self) -> Option<ServiceName> {
         let mut ancestors = iter::successors(Some(self.owner.as_ref()?.pid), |pid| parent(*pid));
-        ancestors.find_map(|pid| variable(pid, "DEPLOYINATOR_SERVICE"))?.parse().ok()
+        ancestors.find_map(|pid| process_variable(pid, "DEPLOYINATOR_SERVICE"))?.parse().ok()
     }
 
-    /// Whether the socket may be passed to the service when it starts: by a keeper below the directory `keepers` if the
-    /// service has a held socket, otherwise by systemd. Only root can see the sockets of those processes.
+    /// Whether this socket may be held for the service, to be passed to it when it starts. With `socket = "held"`, the
+    /// holder is a keeper whose directory is below `keepers`; otherwise it is systemd. Only root can see the sockets of
+    /// those processes, so a socket with an unknown owner counts if root created it.
     pub(crate) fn is_passed_to_service(&self, keepers: Option<&Path>) -> bool {
         match (&self.owner, keepers) {
             (None, _) => self.by_root,
@@ -64,14 +66,15 @@ pub(crate) fn listeners_at(addresses: &[SocketAddr]) -> Vec<Listener> {
         // Skip the read: the kernel may scan its whole connection table, which takes 30 ms on a host with 24 GiB.
         return Vec::new();
     }
-    let conflicts = |found: &Listener| {
-        addresses.iter().filter(|address| found.address.port() == address.port()).any(|address| {
-            let (here, there) = (found.address.ip(), address.ip().to_canonical());
+    let conflicts = |listener: &Listener| {
+        addresses.iter().filter(|address| listener.address.port() == address.port()).any(|address| {
+            let bound_ip = listener.address.ip();
+            let wanted_ip = address.ip().to_canonical();
             // An IPv6 wildcard listener may cover IPv4 too. Only a test bind can tell.
-            let is_same_kind = here.is_ipv4() == there.is_ipv4();
-            here == there
-                || (here.is_unspecified()
-                    && (is_same_kind || is_taken(SocketAddr::new(there, address.port()))))
+            let is_same_kind = bound_ip.is_ipv4() == wanted_ip.is_ipv4();
+            bound_ip == wanted_ip
+                || (bound_ip.is_unspecified()
+                    && (is_same_kind || is_taken(SocketAddr::new(wanted_ip, address.port()))))
         })
     };
     all_listeners().filter(conflicts).collect()
@@ -92,20 +95,21 @@ pub(super) fn open_sockets(pids: impl IntoIterator<Item = u32>) -> BTreeSet<u64>
 }
 
 pub(super) fn parent(pid: u32) -> Option<u32> {
-    number(Path::new(&format!("/proc/{pid}/status")), "PPid:")?.try_into().ok()
+    read_proc_field(Path::new(&format!("/proc/{pid}/status")), "PPid:")?.try_into().ok()
 }
 
 /// Such as "port 80" or "ports 80, 443".
-pub(super) fn named_ports(ports: &BTreeSet<u16>) -> String {
+pub(super) fn format_ports(ports: &BTreeSet<u16>) -> String {
     format!("{} {}", if ports.len() == 1 { "port" } else { "ports" }, model::secrets::list(ports))
 }
 
 /// Reads a variable from a process's initial environment.
-pub(crate) fn variable(pid: u32, name: &str) -> Option<String> {
-    let all = fs::read(format!("/proc/{pid}/environ")).ok()?;
-    let all = all.split(|byte| *byte == 0).filter_map(|one| std::str::from_utf8(one).ok());
-    all.filter_map(|one| one.split_once('='))
-        .find(|(found, _)| *found == name)
+pub(crate) fn process_variable(pid: u32, name: &str) -> Option<String> {
+    let environ = fs::read(format!("/proc/{pid}/environ")).ok()?;
+    let entries = environ.split(|byte| *byte == 0).filter_map(|entry| std::str::from_utf8(entry).ok());
+    entries
+        .filter_map(|entry| entry.split_once('='))
+        .find(|(key, _)| *key == name)
         .map(|(_, value)| value.to_owned())
 }
 
@@ -131,7 +135,8 @@ fn parse(line: &str) -> Option<Listener> {
     if *fields.get(3)? != "0A" {
         return None;
     }
-    let (socket, by_root) = (fields.get(9)?.parse().ok()?, *fields.get(7)? == "0");
+    let socket = fields.get(9)?.parse().ok()?;
+    let by_root = *fields.get(7)? == "0";
     Some(Listener { address: address(fields.get(1)?)?, socket, owner: None, by_root })
 }
 

@@ -37,10 +37,10 @@ pub(crate) use self::{
     capacity::{outgoing_ports, second_copy_obstacle},
     disk::needs_reserve,
     inner_ports::missing_ports,
-    listeners::{Listener, listeners_at, variable, with_owner},
+    listeners::{Listener, listeners_at, process_variable, with_owner},
 };
 pub use self::{
-    disk::{full, has_room},
+    disk::{disk_full_message, has_room},
     listeners::{owner_of, unanswered_packets},
 };
 
@@ -85,7 +85,7 @@ pub(crate) struct Directories {
 
 /// Checks the requirements that do not depend on the release.
 pub(crate) fn check_host(programs: &Programs, directories: &Directories) -> Findings {
-    let mut found = match account::resolve(programs.user.as_deref(), programs.group.as_deref()) {
+    let mut findings = match account::resolve(programs.user.as_deref(), programs.group.as_deref()) {
         Ok(login) => {
             let account = login.map(|login| login.account);
             let limits = limits::obstacle(&programs.limits, account.as_ref()).map(Findings::warning);
@@ -101,13 +101,13 @@ pub(crate) fn check_host(programs: &Programs, directories: &Directories) -> Find
         let text = format!(
             "working_directory {path} does not exist; create it, or change service.NAME.working_directory"
         );
-        found = found.and(Findings::obstacle(text));
+        findings = findings.and(Findings::obstacle(text));
     }
     if let Err(error) = environment::read(&programs.environment_files) {
         let text = format!("{}; fix the file, or change service.NAME.environment_files", Chain(&error));
-        found = found.and(Findings::obstacle(text));
+        findings = findings.and(Findings::obstacle(text));
     }
-    found
+    findings
 }
 
 /// Checks the directories that all services share: releases must be executable, and the state directory needs free space.
@@ -116,20 +116,21 @@ pub(crate) fn check_directories(directories: &Directories) -> Findings {
 }
 
 /// The message for a port that another program listens on.
-pub(crate) fn taken(by: &Listener) -> String {
-    let port = by.address.port();
+pub(crate) fn port_taken_message(listener: &Listener) -> String {
+    let port = listener.address.port();
     format!(
-        "port {port} is taken by {by}, which is not part of this service; stop it, or change service.NAME.port"
+        "port {port} is taken by {listener}, which is not part of this service; stop it, or change service.NAME.port"
     )
 }
 
 /// Resolves a program that a release names. A bare name that is not in the release's root is left for a search of `PATH`.
 pub(crate) fn defined_program(root: &Path, program: &str) -> PathBuf {
-    let own = root.join(program);
-    if program.contains('/') || is_executable(&own) { own } else { program.into() }
+    let in_release = root.join(program);
+    if program.contains('/') || is_executable(&in_release) { in_release } else { program.into() }
 }
 
-/// Checks that the release in `root` can serve, and with `migrates` that it can migrate. One that is not staged passes.
+/// Checks that the release in `root` can serve and, if `migrates` is set, that it can migrate. A release that is not
+/// staged yet passes.
 pub(crate) fn check_release(resolver: &Resolver, release: &Release, root: &Path, migrates: bool) -> Findings {
     let service = match resolver.resolve(release, root) {
         Ok(service) => service,
@@ -147,7 +148,8 @@ pub(crate) fn check_release(resolver: &Resolver, release: &Release, root: &Path,
     }
 }
 
-/// Checks the programs that run on the host. Ignores which users may run them: the store sets that before a start.
+/// Checks the programs of a release that is not an image. Ignores which users may execute them, because the store sets
+/// the permissions before a start.
 fn check_programs(service: &ResolvedService, migrates: bool) -> Findings {
     let ResolvedService { release, staged: root, definition, tasks, programs, .. } = service;
     if !root.is_dir() {
@@ -158,10 +160,10 @@ fn check_programs(service: &ResolvedService, migrates: bool) -> Findings {
         directory: programs.working_directory.as_deref().unwrap_or(root),
         path: &path,
     };
-    let defined = definition.command.as_ref().and_then(|words| words.first());
+    let defined = definition.command.as_ref().and_then(|argv| argv.first());
     let check = |name: &str| executable::check(&root.join(name), name, &context);
-    let serve = match (programs.command.as_ref().and_then(|words| words.first()), defined) {
-        // The store guarantees only bin/serve.
+    let serve = match (programs.command.as_ref().and_then(|argv| argv.first()), defined) {
+        // The store checks only that a release has `bin/serve`, so the host's own command may be missing.
         (Some(name), _) if !is_executable(&root.join(name)) => Findings::obstacle(format!(
             "the release has no executable {name}; service.NAME.command must name a program that both the current and the next release have"
         )),
@@ -175,7 +177,7 @@ fn check_programs(service: &ResolvedService, migrates: bool) -> Findings {
         }
         (None, None) => check("bin/serve"),
     };
-    match tasks.migrate.as_ref().and_then(|words| words.first()) {
+    match tasks.migrate.as_ref().and_then(|argv| argv.first()) {
         _ if !migrates => serve,
         Some(name) => serve.and(check_defined(root, name, &context)),
         None => serve.and(check("bin/migrate")),
@@ -202,7 +204,7 @@ fn check_defined(root: &Path, name: &str, context: &executable::ExecContext<'_>)
 /// Checks that the account can reach a path. A group or an ACL may grant access that the mode bits for others deny.
 fn check_access(account: Option<&Account>, path: &Path, why: &str) -> Findings {
     let Some(account) = account else { return Findings::default() };
-    let Some(barrier) = account::barrier(account, path) else { return Findings::default() };
+    let Some(barrier) = account::access_problem(account, path) else { return Findings::default() };
     let text = format!("{barrier}; {why}, so make it accessible to other users: chmod o+x");
     if is_closed(account, path) { Findings::obstacle(text) } else { Findings::warning(text) }
 }
@@ -218,7 +220,7 @@ fn is_closed(account: &Account, path: &Path) -> bool {
 
 pub(crate) fn has_acl(path: &Path) -> bool {
     let lists = ["system.posix_acl_access", "system.nfs4_acl"];
-    lists.iter().any(|list| rustix::fs::getxattr(path, *list, &mut [0_u8; 0][..]).is_ok_and(|size| 0 < size))
+    lists.iter().any(|list| rustix::fs::getxattr(path, *list, &mut [0_u8; 0][..]).is_ok_and(|size| size > 0))
 }
 
 /// Checks that the file system of the releases is not mounted `noexec`.

@@ -10,34 +10,34 @@ use supervisor::instance_processes;
 
 use super::{
     Listener,
-    listeners::{all_listeners, named_ports, open_sockets},
-    outgoing_ports, variable,
+    listeners::{all_listeners, format_ports, open_sockets},
+    outgoing_ports, process_variable,
 };
 
-/// The text by which a failed probe says that the image listens elsewhere.
+/// The text that marks a probe failure in which the image listens on another address than expected.
 pub const ELSEWHERE_MARKER: &str = "the image listens on ";
 
-/// Says where the instance with the main process `pid` listens, if that is not at `expected`. Blocks.
+/// Says where the instance with the main process `pid` listens, if that is not at `expected`. Does blocking I/O.
 pub(crate) fn listens_elsewhere(pid: u32, expected: SocketAddr) -> Option<String> {
     let sockets = open_sockets(instance_processes(pid)?);
     if sockets.is_empty() {
         return None;
     }
-    let own = all_listeners().filter(|it| sockets.contains(&it.socket));
-    describe_mismatch(&own.map(|it| it.address).collect::<Vec<_>>(), expected)
+    let listeners = all_listeners().filter(|it| sockets.contains(&it.socket));
+    describe_mismatch(&listeners.map(|it| it.address).collect::<Vec<_>>(), expected)
 }
 
-fn describe_mismatch(found: &[SocketAddr], expected: SocketAddr) -> Option<String> {
+fn describe_mismatch(actual: &[SocketAddr], expected: SocketAddr) -> Option<String> {
     let port = expected.port();
-    let on_port = || found.iter().filter(|address| address.port() == port);
-    if found.is_empty() || on_port().any(|it| it.ip().is_unspecified() || it.ip() == expected.ip()) {
+    let on_port = || actual.iter().filter(|address| address.port() == port);
+    if actual.is_empty() || on_port().any(|it| it.ip().is_unspecified() || it.ip() == expected.ip()) {
         return None;
     }
     if let Some(address) = on_port().next() {
         return Some(format!("{ELSEWHERE_MARKER}{address}, but not on {expected}"));
     }
-    let ports = found.iter().map(SocketAddr::port).collect();
-    Some(format!("{ELSEWHERE_MARKER}{}, but PORT is {port}", named_ports(&ports)))
+    let ports = actual.iter().map(SocketAddr::port).collect();
+    Some(format!("{ELSEWHERE_MARKER}{}, but PORT is {port}", format_ports(&ports)))
 }
 
 /// The main processes of a service, and the ports that it was given.
@@ -47,17 +47,18 @@ pub struct Instances {
     pub assigned: BTreeSet<u16>,
 }
 
-/// The further ports that some services open to the network.
+/// The result of a scan for ports that services open to the network in addition to their assigned ports.
 #[derive(Debug, Clone, Default)]
-pub struct Survey {
+pub struct PortScan {
     services: BTreeMap<ServiceName, Instances>,
     listeners: Vec<Listener>,
-    /// Each text follows the host's name.
+    /// Each notice is printed after the host's name.
     pub notices: Vec<String>,
 }
 
-impl Survey {
-    /// Blocks. A busy service has many open files, so they are read only if a listener or a process has changed.
+impl PortScan {
+    /// Scans again, with blocking I/O. A busy service has many open files, so they are read only if a listener or a
+    /// process has changed.
     #[must_use]
     pub fn updated(self, services: BTreeMap<ServiceName, Instances>) -> Self {
         if services.is_empty() {
@@ -74,20 +75,20 @@ impl Survey {
 
 fn notice(name: &ServiceName, instances: &Instances, listeners: &[Listener]) -> Option<String> {
     let sockets = open_sockets(instances.pids.iter().copied().filter_map(instance_processes).flatten());
-    let own = listeners.iter().filter(|it| sockets.contains(&it.socket)).map(|it| it.address.port());
+    let open_ports = listeners.iter().filter(|it| sockets.contains(&it.socket)).map(|it| it.address.port());
     // The settings may have changed since the processes were started.
-    let started_for: Vec<u16> =
-        instances.pids.iter().filter_map(|pid| variable(*pid, "PORT")?.parse().ok()).collect();
+    let start_ports: Vec<u16> =
+        instances.pids.iter().filter_map(|pid| process_variable(*pid, "PORT")?.parse().ok()).collect();
     let random_ports = outgoing_ports();
-    let (random, fixed): (BTreeSet<u16>, BTreeSet<u16>) = own
-        .filter(|port| !instances.assigned.contains(port) && !started_for.contains(port))
+    let (random, fixed): (BTreeSet<u16>, BTreeSet<u16>) = open_ports
+        .filter(|port| !instances.assigned.contains(port) && !start_ports.contains(port))
         .partition(|port| random_ports.as_ref().is_some_and(|range| range.contains(port)));
     let ports = match (fixed.len(), random.len()) {
         (0, 0) => return None,
-        (0, _) => named_ports(&random),
-        (_, 0) => named_ports(&fixed),
-        // Erlang and JMX add a random port, which would give each host a notice of its own.
-        (_, more) => format!("{} and {more} more (see `ss -ltnp`)", named_ports(&fixed)),
+        (0, _) => format_ports(&random),
+        (_, 0) => format_ports(&fixed),
+        // Only count random ports, which Erlang and JMX open. Their numbers would make each host's notice different.
+        (_, more) => format!("{} and {more} more (see `ss -ltnp`)", format_ports(&fixed)),
     };
     Some(format!(
         "has {ports} of {name} open to the network. Unless that is intended, listen on 127.0.0.1 there, or use a firewall"
@@ -98,9 +99,9 @@ fn notice(name: &ServiceName, instances: &Instances, listeners: &[Listener]) -> 
 mod tests {
     use super::*;
 
-    fn mismatch(found: &[&str]) -> Option<String> {
-        let found: Vec<_> = found.iter().map(|it| it.parse().unwrap()).collect();
-        describe_mismatch(&found, "10.0.0.1:8080".parse().unwrap())
+    fn mismatch(actual: &[&str]) -> Option<String> {
+        let actual: Vec<_> = actual.iter().map(|it| it.parse().unwrap()).collect();
+        describe_mismatch(&actual, "10.0.0.1:8080".parse().unwrap())
     }
 
     #[test]

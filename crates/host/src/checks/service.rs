@@ -22,18 +22,19 @@ pub fn directory_warnings(settings: &Settings) -> Vec<String> {
 /// Warnings about each service.
 #[must_use]
 pub fn warnings(settings: &Settings, cgroups: Result<&Delegation, &CgroupError>) -> Vec<String> {
-    let of_service = |(name, service)| {
-        let found = check_service(settings, name, service).all().chain(signatures::warnings(settings, name));
-        let found = found.chain(beside_warnings(service, super::outgoing_ports()));
-        let found = found.map(|text| format!("service {name}: {text}"));
-        found.chain(limit_warnings(name, &service.programs, cgroups)).collect::<Vec<_>>()
+    let service_warnings = |(name, service)| {
+        let findings =
+            check_service(settings, name, service).all().chain(signatures::warnings(settings, name));
+        let findings = findings.chain(beside_warnings(service, super::outgoing_ports()));
+        let findings = findings.map(|text| format!("service {name}: {text}"));
+        findings.chain(limit_warnings(name, &service.programs, cgroups)).collect::<Vec<_>>()
     };
-    let of_system = signatures::warnings(settings, &ServiceName::system());
+    let system_warnings = signatures::warnings(settings, &ServiceName::system());
     settings
         .services
         .iter()
-        .flat_map(of_service)
-        .chain(of_system.iter().map(|text| format!("system: {text}")))
+        .flat_map(service_warnings)
+        .chain(system_warnings.iter().map(|text| format!("system: {text}")))
         .collect()
 }
 
@@ -42,10 +43,10 @@ pub fn warnings(settings: &Settings, cgroups: Result<&Delegation, &CgroupError>)
 pub fn obstacle(settings: &Settings, name: &ServiceName, root: &Path, release: &Release) -> Option<String> {
     let service = settings.services.get(name)?;
     let release = check_release(settings, name, service, (release, root), release.migrates);
-    let found = super::check_directories(&directories(settings))
+    let findings = super::check_directories(&directories(settings))
         .and(check_service(settings, name, service))
         .and(release);
-    found.obstacles.into_iter().next()
+    findings.obstacles.into_iter().next()
 }
 
 /// The release and state directories of this host.
@@ -71,8 +72,8 @@ fn check_release(
     (release, root): (&Release, &Path),
     migrates: bool,
 ) -> Findings {
-    let found = super::check_release(&Resolver::new(settings, name, service), release, root, migrates);
-    found.and(
+    let findings = super::check_release(&Resolver::new(settings, name, service), release, root, migrates);
+    findings.and(
         super::definition::obstacle(settings, name, release, &super::definition::PushOptions::default())
             .map(Findings::obstacle)
             .unwrap_or_default(),
@@ -81,30 +82,32 @@ fn check_release(
 
 fn check_service(settings: &Settings, name: &ServiceName, service: &Service) -> Findings {
     let directories = directories(settings);
-    let found = super::check_host(&service.programs, &directories);
+    let findings = super::check_host(&service.programs, &directories);
     let dir = ledger::service_dir(&directories.state, name);
     // Without the ledger, the service's own listener cannot be told from a foreign one.
-    let Ok(known) = ledger::load(&dir) else { return found };
-    match &known.serving {
+    let Ok(ledger) = ledger::load(&dir) else { return findings };
+    match &ledger.serving {
         Some(release) => {
             let root = directories.releases.join(release.id.as_str());
-            found.and(check_release(settings, name, service, (release, &root), false))
+            findings.and(check_release(settings, name, service, (release, &root), false))
         }
-        None if known.change.is_none() => {
+        None if ledger.change.is_none() => {
             let taken = super::listeners_at(&addresses(service)).into_iter().map(super::with_owner).next();
-            let asked = matches!(&service.probe, Some(probe) if !matches!(probe, ProbeSpec::Command { .. }));
-            let certain = asked || service.programs.holds_socket || service.balancer.is_some();
-            found.and(match taken {
-                Some(by)
-                    if certain && !by.is_passed_to_service(service.programs.holds_socket.then_some(&dir)) =>
+            let probes_port =
+                matches!(&service.probe, Some(probe) if !matches!(probe, ProbeSpec::Command { .. }));
+            let needs_port = probes_port || service.programs.holds_socket || service.balancer.is_some();
+            findings.and(match taken {
+                Some(listener)
+                    if needs_port
+                        && !listener.is_passed_to_service(service.programs.holds_socket.then_some(&dir)) =>
                 {
-                    Findings::obstacle(super::taken(&by))
+                    Findings::obstacle(super::port_taken_message(&listener))
                 }
-                Some(by) => Findings::warning(super::taken(&by)),
+                Some(listener) => Findings::warning(super::port_taken_message(&listener)),
                 None => Findings::default(),
             })
         }
-        None => found,
+        None => findings,
     }
 }
 
@@ -112,21 +115,20 @@ fn check_service(settings: &Settings, name: &ServiceName, service: &Service) -> 
 fn beside_warnings(service: &Service, outgoing: Option<RangeInclusive<u16>>) -> Vec<String> {
     let Some(beside) = service.beside else { return Vec::new() };
     let port = service.address.port();
-    let names_port =
-        |word: &String| word.split(|c: char| !c.is_ascii_digit()).any(|it| it == port.to_string());
-    let fixed =
+    let names_port = |arg: &String| arg.split(|c: char| !c.is_ascii_digit()).any(|it| it == port.to_string());
+    let has_fixed_port =
         matches!(&service.probe, Some(ProbeSpec::Command { argv, .. }) if argv.iter().any(names_port));
-    let fixed = fixed.then(|| {
+    let probe_warning = has_fixed_port.then(|| {
         format!("the probe's command names port {port}, so the old release would answer the new one's probe: use $PORT in a script, or under sh -c")
     });
     let ports = || (beside..=u16::MAX).take(service.instances.into());
-    let contested = outgoing.filter(|range| ports().any(|port| range.contains(&port))).map(|range| {
+    let ephemeral_warning = outgoing.filter(|range| ports().any(|port| range.contains(&port))).map(|range| {
         let (first, last) = range.into_inner();
         format!(
             "an outgoing connection can take the port of beside = {beside}, which would block the next rollout: choose a port outside {first} to {last} (net.ipv4.ip_local_port_range)"
         )
     });
-    fixed.into_iter().chain(contested).collect()
+    probe_warning.into_iter().chain(ephemeral_warning).collect()
 }
 
 fn limit_warnings(
@@ -134,10 +136,10 @@ fn limit_warnings(
     programs: &Programs,
     cgroups: Result<&Delegation, &CgroupError>,
 ) -> Vec<String> {
-    let (kept, lost) = cgroup::enforceable(&programs.limits, cgroups);
-    let uncounted = kept.processes.is_some() && !cgroups.is_ok_and(Delegation::counts_processes);
+    let (enforced, unenforced) = cgroup::enforceable(&programs.limits, cgroups);
+    let uncounted = enforced.processes.is_some() && !cgroups.is_ok_and(Delegation::counts_processes);
     let uncounted = uncounted.then(|| process_limit_warning(programs)).flatten();
-    lost.into_iter().chain(uncounted).map(|text| format!("service {name}: {text}")).collect()
+    unenforced.into_iter().chain(uncounted).map(|text| format!("service {name}: {text}")).collect()
 }
 
 /// Explains the effect of `limits.processes` when no cgroup counts the service's processes. `None` if the service has its own user.
@@ -169,16 +171,16 @@ mod tests {
 
     #[test]
     fn ephemeral_second_port_and_fixed_probe_port_warn() {
-        let found = |beside: u16, script: &str| {
+        let warnings_for = |beside: u16, script: &str| {
             let settings = settings(Path::new("/state"), &format!("beside = {beside}\ninstances = 2"));
             let argv = ["/bin/sh", "-c", script].map(String::from).into();
             let probe = Some(ProbeSpec::Command { argv, timeout: Duration::from_secs(1) });
             let web = settings.services[&"web".parse::<ServiceName>().unwrap()].clone();
             beside_warnings(&Service { probe, ..web }, Some(500..=600)).concat()
         };
-        assert_eq!(found(498, "curl localhost:$PORT/v19"), "");
-        assert!(found(499, "true").contains("outside 500 to 600"));
-        assert!(found(498, "curl localhost:9/health").contains("names port 9"));
+        assert_eq!(warnings_for(498, "curl localhost:$PORT/v19"), "");
+        assert!(warnings_for(499, "true").contains("outside 500 to 600"));
+        assert!(warnings_for(498, "curl localhost:9/health").contains("names port 9"));
         assert!(crate::checks::outgoing_ports().is_some_and(|ports| !ports.is_empty()));
     }
 
@@ -187,8 +189,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let settings = settings(dir.path(), "limits = { memory_bytes = 1073741824, processes = 9 }\n");
         let (name, service) = settings.services.iter().find(|(name, _)| name.as_str() == "web").unwrap();
-        let found = limit_warnings(name, &service.programs, Err(&CgroupError::Missing));
-        let [memory, processes] = &found[..] else { panic!("{found:?}") };
+        let findings = limit_warnings(name, &service.programs, Err(&CgroupError::Missing));
+        let [memory, processes] = &findings[..] else { panic!("{findings:?}") };
         let message = "service web: limits.memory_bytes is not enforced: this system does not have cgroup v2";
         assert_eq!(memory, message);
         let advice = "give the service its own user";

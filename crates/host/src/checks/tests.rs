@@ -1,4 +1,5 @@
-//! Every obstacle must make a real start fail, and a program that starts must have no obstacle.
+//! Compares the pre-start checks with real starts. If a check reports an obstacle, the program must really fail to
+//! start. A program that starts must have no obstacle.
 
 use std::{
     io,
@@ -118,9 +119,9 @@ fn crlf_shebang_is_detected() {
 #[test]
 fn missing_nested_interpreter_is_detected() {
     let release = Release::new(b"");
-    let between = release.0.path().join("bin/between");
+    let wrapper = release.0.path().join("bin/between");
     release.write("between", b"#!/opt/none/ruby\n");
-    release.write("serve", format!("#!{}\n", between.display()).as_bytes());
+    release.write("serve", format!("#!{}\n", wrapper.display()).as_bytes());
     assert_obstacle(&release, &["/opt/none/ruby"]);
 }
 
@@ -181,23 +182,23 @@ fn configured_files_and_accounts_must_exist() {
     let directories = Directories { releases: dir.path().into(), state: dir.path().into() };
     let file = |name: &str, optional| EnvironmentFile { path: dir.path().join(name), optional };
     fs::write(dir.path().join("no-equals"), "A=1\nB\n").unwrap();
-    let message = |programs: Programs| check_host(&programs, &directories).obstacles;
-    let with_file = |file| message(Programs { environment_files: vec![file], ..Programs::default() });
-    assert_eq!(message(Programs::default()), [""; 0]);
-    assert_eq!(with_file(file("gone", true)), [""; 0], "it may be missing");
+    let obstacles = |programs: Programs| check_host(&programs, &directories).obstacles;
+    let with_file = |file| obstacles(Programs { environment_files: vec![file], ..Programs::default() });
+    assert_eq!(obstacles(Programs::default()), [""; 0]);
+    assert_eq!(with_file(file("gone", true)), [""; 0], "an optional file may be missing");
     let cases = [
         (with_file(file("gone", false)), "read environment file"),
         (with_file(file("no-equals", false)), "line 2: has no `=`"),
         (
-            message(Programs { working_directory: Some("/no/such".into()), ..Programs::default() }),
+            obstacles(Programs { working_directory: Some("/no/such".into()), ..Programs::default() }),
             "working_directory /no/such",
         ),
         (
-            message(Programs { user: Some("no-such-user".into()), ..Programs::default() }),
+            obstacles(Programs { user: Some("no-such-user".into()), ..Programs::default() }),
             "there is no user no-such-user",
         ),
         (
-            message(Programs { group: Some("no-such-group".into()), ..Programs::default() }),
+            obstacles(Programs { group: Some("no-such-group".into()), ..Programs::default() }),
             "there is no group no-such-group",
         ),
     ];
@@ -229,14 +230,18 @@ fn a_conflicting_listener_is_found_with_its_pid() {
     let found: Vec<Listener> = listeners_at(&[address]).into_iter().map(with_owner).collect();
     assert_eq!(found.len(), 1, "{found:?}");
     assert!(TcpListener::bind(address).is_err(), "the port should be in use");
-    assert!(taken(&found[0]).contains(&format!("(pid {})", std::process::id())), "{}", taken(&found[0]));
-    let elsewhere = SocketAddr::new([127, 0, 0, 2].into(), address.port());
-    assert_eq!(listeners_at(&[elsewhere]), [], "another address is not affected");
+    assert!(
+        port_taken_message(&found[0]).contains(&format!("(pid {})", std::process::id())),
+        "{}",
+        port_taken_message(&found[0])
+    );
+    let other_address = SocketAddr::new([127, 0, 0, 2].into(), address.port());
+    assert_eq!(listeners_at(&[other_address]), [], "another address is not affected");
     // Closing is not enough: a process that another test is starting may still hold a copy of the socket.
     Socket::from(listener).shutdown(std::net::Shutdown::Both).unwrap();
     assert_eq!(listeners_at(&[address]), []);
-    let everywhere = TcpListener::bind("0.0.0.0:0").unwrap();
-    let port = everywhere.local_addr().unwrap().port();
+    let wildcard = TcpListener::bind("0.0.0.0:0").unwrap();
+    let port = wildcard.local_addr().unwrap().port();
     assert_eq!(listeners_at(&[SocketAddr::new([127, 0, 0, 1].into(), port)]).len(), 1);
     assert_eq!(listeners_at(&[SocketAddr::new(Ipv6Addr::LOCALHOST.into(), port)]), [], "IPv6 is free");
 }
@@ -253,11 +258,11 @@ fn socket_table_scan_stops_at_first_connection() {
 #[test]
 fn ipv6_wildcard_listener_conflicts_only_if_it_is_dual_stack() {
     for only_ipv6 in [true, false] {
-        let everywhere = Socket::new(Domain::IPV6, Type::STREAM, None).unwrap();
-        everywhere.set_only_v6(only_ipv6).unwrap();
-        everywhere.bind(&SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), 0).into()).unwrap();
-        everywhere.listen(1).unwrap();
-        let port = everywhere.local_addr().unwrap().as_socket().unwrap().port();
+        let wildcard = Socket::new(Domain::IPV6, Type::STREAM, None).unwrap();
+        wildcard.set_only_v6(only_ipv6).unwrap();
+        wildcard.bind(&SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), 0).into()).unwrap();
+        wildcard.listen(1).unwrap();
+        let port = wildcard.local_addr().unwrap().as_socket().unwrap().port();
         let found = listeners_at(&[SocketAddr::new([127, 0, 0, 1].into(), port)]);
         assert_eq!(found.is_empty(), only_ipv6, "{found:?}");
     }

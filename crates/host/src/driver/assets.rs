@@ -1,7 +1,8 @@
-//! Chooses the releases that share their assets.
+//! Chooses the releases of a service that share their static assets, so that each can serve the others' files.
 //!
-//! Sharing is part of the prestart checks, which precede the report that a release is staged. So no host changes until
-//! all offer the new files (P9), even if they had the release already, as in a rollback.
+//! Sharing is part of the prestart checks, which precede the report that a release is staged. So no host switches to a
+//! release until all hosts serve its assets (promise P9). That holds even if they already had the release, as in a
+//! rollback.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,11 +26,12 @@ use crate::{
 const ATTEMPTED: &str = "share the assets";
 
 impl World {
-    /// Shares the assets. A failure blocks only new releases: a rollback matters more than its assets.
+    /// Shares the assets, and returns the releases that a failure blocks. Only new releases are blocked, because a
+    /// rollback must proceed even if assets are missing.
     pub(super) async fn assets_obstacles(&self, releases: &[Release]) -> BTreeMap<ReleaseId, String> {
         let Err(fault) = self.try_share_assets(None).await else { return BTreeMap::new() };
         warn!(error = %Chain(&fault), "some assets may be missing");
-        let assigned = self.site.assignments.borrow().clone();
+        let assigned = self.context.assignments.borrow().clone();
         let current = self.definitions.front().map(|(release, _)| release.id);
         releases
             .iter()
@@ -41,7 +43,7 @@ impl World {
             .collect()
     }
 
-    /// The next prestart check retries a failure.
+    /// Shares the assets, and only logs a failure. The next prestart check tries again.
     pub(super) async fn share_assets(&self, starting: Option<&ReleaseId>) {
         if let Err(fault) = self.try_share_assets(starting.cloned()).await {
             warn!(error = %Chain(&fault), "some assets may be missing");
@@ -50,18 +52,18 @@ impl World {
 
     async fn try_share_assets(&self, starting: Option<ReleaseId>) -> Result<(), Fault> {
         let Some(service) = &self.definitions.service else { return Ok(()) };
-        let assets = Assets::of(&self.site.directories.state, service);
-        let is_assigned = self.site.assignments.borrow().services.contains_key(service);
+        let assets = Assets::of(&self.context.directories.state, service);
+        let is_assigned = self.context.assignments.borrow().services.contains_key(service);
         let earlier = self.rollback_targets(service);
         let mut releases = self.definitions.releases();
         releases.extend(
-            self.site
+            self.context
                 .assignments
                 .borrow()
                 .services
                 .get(service)
                 .into_iter()
-                .flat_map(|own| own.stage.clone()),
+                .flat_map(|assignment| assignment.stage.clone()),
         );
         releases.extend_from_slice(&earlier);
         if releases.iter().all(|release| self.assets_folder(release).is_none()) {
@@ -72,21 +74,21 @@ impl World {
         }
         let in_use: BTreeSet<ReleaseId> = releases.iter().map(|release| release.id.clone()).collect();
         let share = async {
-            let guard = self.site.sharing_assets.clone().lock_owned().await;
-            // This leaves out releases that lack signatures, or are from a source that the service may not use.
+            let guard = self.context.sharing_assets.clone().lock_owned().await;
+            // `staged` omits releases that lack signatures, or are from a source that the service may not use.
             let staged = self.store.staged().await?;
             releases.retain(|release| staged.contains(&release.id));
             for release in earlier.into_iter().filter(|release| !staged.contains(&release.id)) {
-                self.stage_spare(release);
+                self.stage_for_assets(release);
             }
             let world = self.clone();
             let shared = spawn_blocking(move || {
                 let _guard = guard;
-                // Without an assignment, the releases in use are unknown.
+                // Without an assignment, the releases in use are unknown, so expire nothing.
                 let expired = if is_assigned { assets.expire(&in_use, SystemTime::now()) } else { Ok(()) };
                 assets.share(&world.sources(releases), starting.as_ref()).and(expired)
             });
-            let shared = shared.await.unwrap_or_else(|ended| Err(ended.into()));
+            let shared = shared.await.unwrap_or_else(|error| Err(error.into()));
             shared.map_err(|error| Fault::new(FaultKind::Transient, ATTEMPTED, error))
         };
         let unfinished = |_| Err(Fault::new(FaultKind::Transient, ATTEMPTED, "they are still being copied"));
@@ -99,17 +101,18 @@ impl World {
     }
 
     fn rollback_targets(&self, service: &ServiceName) -> Vec<Release> {
-        let assigned = self.site.assignments.borrow();
+        let assigned = self.context.assignments.borrow();
         let spares = assigned.spares.iter().filter(|(name, _)| name == service).map(|(_, release)| release);
         spares.filter(|release| assigned.completed.contains(&release.id)).cloned().collect()
     }
 
-    /// A new host copies the previous release, but neither unpacks it nor checks its source. Tries that once, in the background.
-    fn stage_spare(&self, release: Release) {
+    /// Stages an earlier release in the background, so that its assets can be shared. Tries once per release. A new
+    /// host has a copy of the previous release, but has neither unpacked it nor checked its source.
+    fn stage_for_assets(&self, release: Release) {
         if self.assets_folder(&release).is_none() || !self.resolver().staged(&release).exists() {
             return;
         }
-        let mut tasks = self.site.spare_stagings.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tasks = self.context.asset_stagings.lock().unwrap_or_else(PoisonError::into_inner);
         if tasks.tried.insert(release.id.clone()) {
             let store = self.store.clone();
             tasks.running.spawn(async move {
@@ -120,24 +123,27 @@ impl World {
         }
     }
 
-    /// A release without the key contributes the folder that another one names. Blocks.
+    /// Finds the assets folder of each release. A release that does not set `assets` is assumed to have them in the
+    /// folder that another release of the same application names. Does blocking I/O.
     fn sources(&self, mut releases: Vec<Release>) -> Vec<Source> {
         let resolver = self.resolver();
-        // Signatures cover the file, but not the fleet's record, which could name a folder of secrets.
+        // Skip releases whose definition in the fleet's record differs from their `deployinator.toml`. Signatures cover
+        // only that file, so a forged record could name a folder of secrets as `assets`.
         releases.retain(|release| {
             resolver.release_variables.check_definition(release, &resolver.staged(release)).is_ok()
         });
         let source = |release: &Release| {
-            let own = self.assets_folder(release);
+            let own_folder = self.assets_folder(release);
             let mut related = releases.iter().filter(|other| other.application() == release.application());
-            let folder = own.clone().or_else(|| related.find_map(|other| self.assets_folder(other)))?;
+            let folder =
+                own_folder.clone().or_else(|| related.find_map(|other| self.assets_folder(other)))?;
             let staged = resolver.staged(release);
             let (root, folder, target) = match resolver.runtime(release, &staged).ok()? {
-                Runtime::Host { .. } => (staged, folder, own),
+                Runtime::Host { .. } => (staged, folder, own_folder),
                 Runtime::Container(image) => {
                     let folder =
                         Directory(&image.root).resolve(&image.config.working_directory.join(folder))?;
-                    (image.root, folder, own.map(|_| assets::FOLDER.into()))
+                    (image.root, folder, own_folder.map(|_| assets::FOLDER.into()))
                 }
             };
             let application = release.application().cloned();
@@ -147,9 +153,9 @@ impl World {
     }
 }
 
-/// The attempts to stage earlier releases for their assets. Dropping this ends them.
+/// The background tasks that stage earlier releases for their assets. Dropping this cancels them.
 #[derive(Debug, Default)]
-pub(super) struct SpareStagings {
+pub(super) struct AssetStagings {
     tried: BTreeSet<ReleaseId>,
     running: tokio::task::JoinSet<()>,
 }

@@ -12,21 +12,21 @@ pub(super) fn fault(fault: &Fault) -> ObservedFault {
 /// Whether the process has reported that it is ready. If the notification may have been lost, the result is unknown
 /// rather than a failure.
 pub(super) fn readiness(process: &Process, masked: impl Fn(&str) -> String) -> Result<(), ProbeError> {
-    let Process::Running { ready, status, unheard, .. } = process else {
+    let Process::Running { ready, status, readiness_unknown: may_have_missed_ready, .. } = process else {
         return Err(ProbeError::Service("the service is not running".to_owned()));
     };
     if *ready {
         return Ok(());
     }
     let suffix = status.as_ref().map_or(String::new(), |status| format!(" (STATUS: {})", masked(status)));
-    if *unheard {
+    if *may_have_missed_ready {
         let text = "the service has not sent READY=1 since its supervisor was replaced, and an earlier notification may have been lost";
         return Err(ProbeError::NotRun(format!("{text}{suffix}")));
     }
     Err(ProbeError::Service(format!("the service has not sent READY=1 yet{suffix}")))
 }
 
-pub(super) fn miss(failure: ProbeFailure, mask: &crate::masking::Mask) -> ProbeError {
+pub(super) fn probe_error(failure: ProbeFailure, mask: &crate::masking::Mask) -> ProbeError {
     let printable = |message: &str| {
         mask.excerpt(message).chars().filter(|letter| !letter.is_control()).take(MAX_REASON_CHARS).collect()
     };
@@ -60,7 +60,7 @@ mod tests {
     fn probe_output_is_shortened_and_loses_control_characters() {
         let failure = ProbeFailure::Failed("\x1bx".repeat(1000));
         assert_eq!(
-            miss(failure, &crate::masking::Mask::default()),
+            probe_error(failure, &crate::masking::Mask::default()),
             ProbeError::Service("x".repeat(MAX_REASON_CHARS))
         );
     }

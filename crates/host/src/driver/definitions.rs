@@ -24,7 +24,7 @@ use crate::{
     writable,
 };
 
-/// Builds the prober of some instances.
+/// Builds a prober for the selected instances.
 pub type MakeProber = Arc<dyn Fn(Selection, &ProbeContext) -> Arc<dyn Prober> + Send + Sync>;
 
 /// A prober with the settings that it was built for.
@@ -33,7 +33,8 @@ type Probe = (Arc<dyn Prober>, ProbeSpec);
 /// Reads the host's configuration files, as the next change would apply them.
 pub type ReadSettings = Arc<dyn Fn() -> Arc<Settings> + Send + Sync>;
 
-/// The kinds of health check that any of a service's releases on this host defines. A host machine is set up for them.
+/// The kinds of health check that any of a service's releases on this host defines. The host machine needs to know
+/// them when it is created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct DefinedChecks {
     pub probes: bool,
@@ -48,9 +49,9 @@ impl DefinedChecks {
     ) -> Self {
         let definitions =
             releases.filter_map(|release| Definition::of(release, name, &configured.host_keys).ok());
-        definitions.fold(Self::default(), |found, definition| Self {
-            probes: found.probes || definition.probe.is_some(),
-            notifies: found.notifies || definition.readiness == Some(Readiness::Notify),
+        definitions.fold(Self::default(), |checks, definition| Self {
+            probes: checks.probes || definition.probe.is_some(),
+            notifies: checks.notifies || definition.readiness == Some(Readiness::Notify),
         })
     }
 }
@@ -63,10 +64,10 @@ pub struct Definitions {
     pub(crate) checks: DefinedChecks,
     pub(crate) make_prober: Option<MakeProber>,
     pub(crate) read_settings: Option<ReadSettings>,
-    /// The ledger's releases, the front release first. Both sides share the list.
+    /// The ledger's releases, starting with the one that [`Self::front`] returns. Sides A and B share the list.
     pub(crate) in_use: Arc<Mutex<Vec<(Release, Definition)>>>,
-    /// During a change of secrets: its fence, and the release as the processes of older fences run it.
-    pub(crate) unchanged: Arc<Mutex<Option<(Fence, Release)>>>,
+    /// During a change of secrets: its fence, and the release with the old secrets, which older processes still run.
+    pub(crate) before_secrets_change: Arc<Mutex<Option<(Fence, Release)>>>,
 }
 
 impl Definitions {
@@ -74,8 +75,8 @@ impl Definitions {
         self.in_use.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn unchanged(&self) -> MutexGuard<'_, Option<(Fence, Release)>> {
-        self.unchanged.lock().unwrap_or_else(PoisonError::into_inner)
+    fn before_secrets_change(&self) -> MutexGuard<'_, Option<(Fence, Release)>> {
+        self.before_secrets_change.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The release that serves, or is about to.
@@ -97,7 +98,7 @@ impl Definitions {
     /// Whether the checks of a process depend on which release it runs.
     pub(super) fn checks_differ(&self) -> bool {
         let in_use = self.lock();
-        self.unchanged().is_some()
+        self.before_secrets_change().is_some()
             || in_use.windows(2).any(|pair| {
                 let [(_, one), (_, other)] = [&pair[0], &pair[1]];
                 (&one.probe, one.readiness) != (&other.probe, other.readiness)
@@ -106,17 +107,22 @@ impl Definitions {
     }
 
     /// The release that the selected instances run. A batch changes together, so they all run the same one.
-    pub(super) fn running(&self, seen: &Observation, selected: &Selection) -> Option<(Release, Definition)> {
-        let (id, fence) = selected.of(seen.processes()).find_map(|(_, process)| match process {
+    pub(super) fn running(
+        &self,
+        observation: &Observation,
+        selected: &Selection,
+    ) -> Option<(Release, Definition)> {
+        let (id, fence) = selected.of(observation.processes()).find_map(|(_, process)| match process {
             Process::Running { release, fence, .. } => Some((release, fence)),
             Process::Stopped | Process::Exited { .. } => None,
         })?;
         let (release, definition) = self.lock().iter().find(|(it, _)| it.id == *id).cloned()?;
-        let unchanged = self.unchanged().clone().filter(|(change, old)| fence < change && old.id == *id);
-        Some((unchanged.map_or(release, |(_, old)| old), definition))
+        let before_secrets_change =
+            self.before_secrets_change().clone().filter(|(change, old)| fence < change && old.id == *id);
+        Some((before_secrets_change.map_or(release, |(_, old)| old), definition))
     }
 
-    /// The checks that `checks::definition` makes for one release. Blocks.
+    /// Runs the checks of `checks::definition` for one release. Does blocking I/O.
     pub(super) fn obstacle(&self, release: &Release) -> Option<String> {
         checks::definition::obstacle(
             &self.read_settings.as_ref()?(),
@@ -126,7 +132,7 @@ impl Definitions {
         )
     }
 
-    /// Why an exposed port blocks the image that is staged in `root`, if one does. Blocks.
+    /// Why an exposed port keeps the image that is staged in `root` from starting, if so. Does blocking I/O.
     pub(super) fn exposed_port_obstacle(&self, release: &Release, root: &Path) -> Option<String> {
         let service = self.service.as_ref()?;
         Definition::of(release, service, &self.host_keys).ok().filter(|definition| definition.container)?;
@@ -137,13 +143,13 @@ impl Definitions {
 }
 
 impl World {
-    /// Takes note of the ledger's releases. Call it before any effect that follows a change of the ledger.
-    pub(crate) fn follow(&self, ledger: &Ledger) {
+    /// Records the ledger's releases. Call it before any effect that follows a change of the ledger.
+    pub(crate) fn track_releases(&self, ledger: &Ledger) {
         let resolver = self.resolver();
         let mut in_use: Vec<(Release, Definition)> = Vec::new();
         for release in ledger.front_release().into_iter().chain(ledger.releases()) {
             if in_use.iter().all(|(known, _)| known.id != release.id) {
-                // The start reports an invalid definition.
+                // Ignore an invalid definition here: it is reported when the release starts.
                 in_use.push((release.clone(), resolver.definition(release).unwrap_or_default()));
             }
         }
@@ -151,19 +157,22 @@ impl World {
             responder.set_default_probe(in_use.first().and_then(|(_, definition)| definition.probe.clone()));
         }
         *self.definitions.lock() = in_use;
-        *self.definitions.unchanged() = ledger.change.as_ref().and_then(|change| {
+        *self.definitions.before_secrets_change() = ledger.change.as_ref().and_then(|change| {
             let (old, new) = change.from.as_ref().zip(change.goal.as_ref())?;
             (old.id == new.id && old.secrets != new.secrets).then(|| (change.fence, old.clone()))
         });
     }
 
-    /// The host's probe, or else that of the release. A release's command runs in the release, with its variables.
+    /// The host's probe, or else that of the release. A command probe that the release defines runs with the release's
+    /// working directory and variables.
     pub(super) fn prober_of(&self, running: Option<&(Release, Definition)>) -> Result<Option<Probe>, String> {
         let (Some((release, definition)), Some(make)) = (running, &self.definitions.make_prober) else {
             return Ok(self.prober.clone());
         };
         let mut spec = match (&self.prober, &definition.probe) {
-            (Some((_, own @ ProbeSpec::Command { .. })), _) if release.secrets.is_some() => own.clone(),
+            (Some((_, host_probe @ ProbeSpec::Command { .. })), _) if release.secrets.is_some() => {
+                host_probe.clone()
+            }
             (None, Some(defined)) => defined.clone(),
             _ => return Ok(self.prober.clone()),
         };
@@ -187,7 +196,8 @@ impl World {
         Ok(Some((make(self.selected.clone(), &context), spec)))
     }
 
-    /// Closes the files of each application to the others. A failure does not stop the start; `status` reports it.
+    /// Makes each application's files inaccessible to other applications. A failure does not stop the start; `status`
+    /// reports it.
     pub(super) async fn isolate(&self, release: &Release) {
         let Definitions { read_settings: Some(read), service: Some(service), .. } = self.definitions.clone()
         else {
@@ -201,7 +211,8 @@ impl World {
     /// Removes the mirrors of releases that are no longer needed. A failure is retried at the next collection.
     pub(super) async fn collect_mirrors(&self, keep: &BTreeSet<ReleaseId>) {
         let Some(service) = self.definitions.service.clone() else { return };
-        let (state, mut keep) = (self.site.directories.state.clone(), keep.clone());
+        let state = self.context.directories.state.clone();
+        let mut keep = keep.clone();
         keep.extend(self.definitions.lock().iter().map(|(it, _)| it.id.clone()));
         let remove = move || {
             writable::remove_mirrors(&state, &service, &(&keep | &crate::runs::releases_in_use(&state)?))

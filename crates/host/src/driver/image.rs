@@ -14,7 +14,7 @@ use crate::{
 
 impl World {
     pub(super) fn images(&self) -> Option<Images> {
-        Some(Images::of(&self.site.directories.state, self.definitions.service.as_ref()?))
+        Some(Images::of(&self.context.directories.state, self.definitions.service.as_ref()?))
     }
 
     /// Creates the writable folders for a start, and returns the container that mounts them.
@@ -24,7 +24,7 @@ impl World {
         image: &Image,
     ) -> Result<Container, Fault> {
         let may_take_over = self.may_take_over(&service.definition).await;
-        create_folders(image, &service.definition, Moment::Start { may_take_over }).await?;
+        create_folders(image, &service.definition, Phase::Start { may_take_over }).await?;
         image.container(service).map_err(|why| Fault::new(FaultKind::Permanent, "prepare the container", why))
     }
 
@@ -36,30 +36,31 @@ impl World {
             Runtime::Host { .. } => Ok(()),
             Runtime::Container(image) => {
                 let definition = resolver.definition(release).map_err(unreadable)?;
-                create_folders(&image, &definition, Moment::Staging).await
+                create_folders(&image, &definition, Phase::Staging).await
             }
         }
     }
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum Moment {
+enum Phase {
     Staging,
     Start { may_take_over: bool },
 }
 
-async fn create_folders(image: &Image, definition: &Definition, moment: Moment) -> Result<(), Fault> {
-    let (image, definition) = (image.clone(), definition.clone());
+async fn create_folders(image: &Image, definition: &Definition, phase: Phase) -> Result<(), Fault> {
+    let image = image.clone();
+    let definition = definition.clone();
     let create = move || {
         image.folders(|folders| {
-            folders.create_for_image(&image, &definition, moment != Moment::Staging)?;
-            match moment {
-                Moment::Start { may_take_over: true } => folders.take_over(&definition),
+            folders.create_for_image(&image, &definition, phase != Phase::Staging)?;
+            match phase {
+                Phase::Start { may_take_over: true } => folders.take_over(&definition),
                 _ => Ok(()),
             }
         })
     };
-    let created = tokio::task::spawn_blocking(create).await.unwrap_or_else(|ended| Err(ended.into()));
+    let created = tokio::task::spawn_blocking(create).await.unwrap_or_else(|error| Err(error.into()));
     created.map_err(|error| {
         let kind = if error.kind() == ErrorKind::Other { FaultKind::Permanent } else { FaultKind::Transient };
         Fault::new(kind, "create the service's writable folders", error)

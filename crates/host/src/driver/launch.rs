@@ -40,9 +40,9 @@ pub(crate) enum Purpose<'a> {
 }
 
 impl World {
-    /// Describes how to run a program with the release in `root`. An error is an infrastructure
+    /// Prepares the launch of a program with the release in `root`. An error is an infrastructure
     /// failure: retrying does not help until an operator fixes it.
-    pub(crate) async fn describe(
+    pub(crate) async fn prepare_launch(
         &self,
         fence: Fence,
         release: &Release,
@@ -79,7 +79,7 @@ impl World {
             secrets.before_start().await?;
         }
         if let Some(file) = self.secrets_file(release).filter(|file| !file.path.exists()) {
-            let assigned = self.site.assignments.borrow().clone();
+            let assigned = self.context.assignments.borrow().clone();
             let why = match &self.definitions.service {
                 Some(service) if assigned.secrets.get(service).is_some_and(|it| !it.is_granted) => format!(
                     "this host has no grant. If you trust it: `deployinator secrets grant {} --service {service}`",
@@ -110,7 +110,7 @@ impl World {
             program,
             environment,
             working_directory,
-            manner: ExecOptions {
+            options: ExecOptions {
                 arguments,
                 readiness: if serves {
                     definition.readiness.unwrap_or(self.readiness)
@@ -120,7 +120,7 @@ impl World {
                 account: login.map(|login| login.account),
                 environment_files: programs.environment_files,
                 limits: cgroup::enforceable(&programs.limits, self.cgroups.as_ref()).0,
-                cgroup: self.cgroups.as_ref().ok().map(|found| found.base().to_owned()),
+                cgroup: self.cgroups.as_ref().ok().map(|delegation| delegation.base().to_owned()),
                 stop_signal: if serves { programs.stop_signal } else { StopSignal::Term },
                 kill_mode: if serves { programs.kill_mode } else { KillMode::default() },
                 socket: (programs.holds_socket && serves).then_some(self.address),
@@ -132,7 +132,7 @@ impl World {
     /// Resolves the fleet's record of the release, once it is known to match the files in `root`.
     fn resolve_checked(&self, release: &Release, root: &Path) -> Result<ResolvedService, Fault> {
         if release.definition.is_some() {
-            let checked = self.site.release_variables.check_definition(release, root);
+            let checked = self.context.release_variables.check_definition(release, root);
             checked.map_err(|why| Fault::new(FaultKind::Permanent, "check the release", why))?;
         }
         self.resolver().resolve(release, root).map_err(|error| {
@@ -154,19 +154,20 @@ impl World {
     ) -> Result<(), Fault> {
         let Some(service) = self.definitions.service.clone() else { return Ok(()) };
         let ResolvedService { release, staged, definition, .. } = resolved.clone();
-        // A mirror must be closed before it gets its first file.
+        // Make the mirror inaccessible to other applications before it gets its first file.
         if definition.has_folders() && !root.exists() {
             let _ = Folders::create_parents(root);
             self.isolate(&release).await;
         }
-        let state = self.site.directories.state.clone();
-        let mut own = login.clone();
+        let state = self.context.directories.state.clone();
+        let mut updated_login = login.clone();
         let may_take_over = self.may_take_over(&definition).await;
         let prepare = move || {
-            let account = own.as_ref().map(|login| login.account.clone());
+            let account = updated_login.as_ref().map(|login| login.account.clone());
             let folders =
                 Folders { state: &state, service: &service, account: account.as_ref(), image: None };
-            if let Some(login) = own.as_mut().filter(|login| !login.home.as_deref().is_some_and(Path::is_dir))
+            if let Some(login) =
+                updated_login.as_mut().filter(|login| !login.home.as_deref().is_some_and(Path::is_dir))
             {
                 login.home = Some(folders.home()?);
             }
@@ -176,23 +177,26 @@ impl World {
             if may_take_over {
                 folders.take_over(&definition)?;
             }
-            Ok::<_, io::Error>(own)
+            Ok::<_, io::Error>(updated_login)
         };
         let attempted = "create the service's writable folders";
         let prepared = tokio::task::spawn_blocking(prepare).await;
-        let prepared = prepared.map_err(|ended| Fault::new(FaultKind::Transient, attempted, ended))?;
+        let prepared = prepared.map_err(|error| Fault::new(FaultKind::Transient, attempted, error))?;
         *login = prepared.map_err(|error| Fault::new(FaultKind::Permanent, attempted, error))?;
         Ok(())
     }
 
-    /// Whether the persistent folders may change their owner, because no process of the service needs them.
+    /// Whether the persistent folders may be given to another owner, which requires that no process of the service runs.
     pub(super) async fn may_take_over(&self, definition: &Definition) -> bool {
-        // Only a service that has had an image can have folders to take over.
+        // The owner needs to change only if the service has had an image, because images get their own user ids.
         if definition.persistent.is_empty() || self.images().and_then(|images| images.ids()).is_none() {
             return false;
         }
-        let Ok(seen) = self.keeper(Duration::ZERO, self.supervisor.observe()).await else { return false };
-        let mut processes = [Side::A, Side::B].into_iter().flat_map(|side| seen.of(side).processes());
+        let Ok(observation) = self.call_keeper(Duration::ZERO, self.supervisor.observe()).await else {
+            return false;
+        };
+        let mut processes =
+            [Side::A, Side::B].into_iter().flat_map(|side| observation.side(side).processes());
         processes.all(|process| *process == ports::supervisor::Process::Stopped)
     }
 
@@ -210,12 +214,13 @@ impl World {
 
     /// Looks up the service's account. This happens at every start, and can block for as long as the user database does.
     async fn login(&self) -> Result<Option<Login>, Fault> {
-        let (user, group) = (self.programs.user.clone(), self.programs.group.clone());
+        let user = self.programs.user.clone();
+        let group = self.programs.group.clone();
         let attempted = "find the service's account";
-        let found = tokio::task::spawn_blocking(move || account::resolve(user.as_deref(), group.as_deref()));
-        match found.await {
-            Ok(found) => found.map_err(|error| Fault::new(FaultKind::Permanent, attempted, error)),
-            Err(ended) => Err(Fault::new(FaultKind::Transient, attempted, ended)),
+        let lookup = tokio::task::spawn_blocking(move || account::resolve(user.as_deref(), group.as_deref()));
+        match lookup.await {
+            Ok(result) => result.map_err(|error| Fault::new(FaultKind::Permanent, attempted, error)),
+            Err(error) => Err(Fault::new(FaultKind::Transient, attempted, error)),
         }
     }
 }
@@ -236,8 +241,8 @@ fn command(service: &ResolvedService, purpose: Purpose<'_>) -> Result<(PathBuf, 
         }
     };
     let argv = argv.map_err(|error| Fault::new(FaultKind::Permanent, "prepare the container", error))?;
-    let mut words = argv.into_iter();
-    Ok((words.next().unwrap_or_default().into(), words.collect()))
+    let mut args = argv.into_iter();
+    Ok((args.next().unwrap_or_default().into(), args.collect()))
 }
 
 fn add_task_variables(
@@ -247,7 +252,7 @@ fn add_task_variables(
     environment: &mut BTreeMap<String, String>,
 ) {
     environment.insert("DEPLOYINATOR_FENCE".into(), fence.to_string());
-    // The keeper cannot tell these tasks by their program.
+    // A release can define any command for these tasks, so the keeper cannot identify them by the program's name.
     if release.definition.is_some() && !step.task.is_backup() {
         let task = if step.task == Task::Migrate { "migrate" } else { "contract" };
         environment.insert("DEPLOYINATOR_TASK".into(), task.into());
@@ -266,10 +271,10 @@ pub(super) fn add_login_defaults(
     Login { account, home, shell }: &Login,
     environment: &mut BTreeMap<String, String>,
 ) {
-    let known = [("USER", Some(account.user.clone())), ("LOGNAME", Some(account.user.clone()))];
+    let names = [("USER", Some(account.user.clone())), ("LOGNAME", Some(account.user.clone()))];
     let paths =
         [("HOME", home), ("SHELL", shell)].map(|(name, path)| (name, path.as_deref().map(path_string)));
-    for (name, value) in known.into_iter().chain(paths) {
+    for (name, value) in names.into_iter().chain(paths) {
         if let Some(value) = value {
             environment.entry(name.to_owned()).or_insert(value);
         }

@@ -39,7 +39,7 @@ pub use self::{
     probe_context::ProbeContext,
     sides::{Select, Worlds},
     staging_progress::StagingProgress,
-    world::{Site, World},
+    world::{SideContext, World},
 };
 use crate::{clock, current_link, ledger, state_file::FileError, system::Suspensions};
 
@@ -69,8 +69,8 @@ pub struct MachineDeps {
     /// Counts failed effects. It outlives the machine, which a reload may replace.
     pub failures: watch::Sender<FailureCounts>,
     /// Notified when the phase changes, so that the leader is told at once.
-    pub moved: Arc<Notify>,
-    /// The connection to the system machine.
+    pub phase_changed: Arc<Notify>,
+    /// The connection to the state machine for system releases, which can suspend this service.
     pub suspensions: Suspensions,
     /// Stops the machine at once. The next run resumes from the ledger.
     pub stop: CancellationToken,
@@ -78,13 +78,13 @@ pub struct MachineDeps {
 
 /// The point at which a machine's settings are checked for changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Moment {
+pub enum ReloadPoint {
     /// The machine is about to start `bin/serve`.
     Start,
     /// The machine is about to run the prestart checks, or to start `bin/migrate`.
     Preparation,
     /// The machine has handled an event.
-    Between,
+    AfterEvent,
 }
 
 /// Decides when a machine must be replaced by one with new settings.
@@ -92,16 +92,16 @@ pub trait Reconfigure: Send {
     /// Returns when the wanted settings may have changed.
     fn changed(&mut self) -> impl Future<Output = ()> + Send;
     /// Whether the machine must stop at this point.
-    fn ends_machine(&mut self, ledger: &Ledger, moment: Moment) -> bool;
-    /// Whether the host should decline an overlap, because its new settings apply only after a stop.
+    fn should_stop_machine(&mut self, ledger: &Ledger, point: ReloadPoint) -> bool;
+    /// Whether the host should decline a blue-green update, because its new settings apply only after a stop.
     fn awaits_stop(&self) -> bool;
 }
 
-fn moment_of(effect: &Effect) -> Option<Moment> {
+fn reload_point_of(effect: &Effect) -> Option<ReloadPoint> {
     match effect {
-        Effect::VerifyAndStart { .. } => Some(Moment::Start),
-        Effect::PrestartCheck { .. } | Effect::Migrate { .. } => Some(Moment::Preparation),
-        Effect::Beside(effect) | Effect::Only(_, effect) => moment_of(effect),
+        Effect::VerifyAndStart { .. } => Some(ReloadPoint::Start),
+        Effect::PrestartCheck { .. } | Effect::Migrate { .. } => Some(ReloadPoint::Preparation),
+        Effect::Beside(effect) | Effect::Only(_, effect) => reload_point_of(effect),
         _ => None,
     }
 }
@@ -116,12 +116,22 @@ pub async fn run(
     deps: MachineDeps,
     settings: &mut impl Reconfigure,
 ) -> Result<(), FileError> {
-    let MachineDeps { service, dir, reporter, mut assignments, sighting, failures, moved, suspensions, stop } =
-        deps;
-    let (world, worlds) = (worlds.first.clone(), Arc::new(worlds));
-    let (done, mut events) = mpsc::unbounded_channel();
+    let MachineDeps {
+        service,
+        dir,
+        reporter,
+        mut assignments,
+        sighting,
+        failures,
+        phase_changed,
+        suspensions,
+        stop,
+    } = deps;
+    let world = worlds.first.clone();
+    let worlds = Arc::new(worlds);
+    let (event_tx, mut events) = mpsc::unbounded_channel();
     let mut running = JoinSet::new();
-    running.spawn(watch_process(world.clone(), done.clone()));
+    running.spawn(watch_process(world.clone(), event_tx.clone()));
     if let Some(rule) = &world.metadata {
         running.spawn(rule.clone().keep_installed());
     }
@@ -135,50 +145,56 @@ pub async fn run(
     'events: loop {
         // Recheck the settings on a grant: the configuration files may have changed since the last prestart check.
         let is_granted = matches!(&next, Event::Assigned { assignment, .. } if assignment.change.is_some());
-        if is_granted && settings.ends_machine(machine.ledger(), Moment::Preparation) {
+        if is_granted && settings.should_stop_machine(machine.ledger(), ReloadPoint::Preparation) {
             break;
         }
-        if let Event::PrestartChecked { outlook, .. } = &mut next
+        if let Event::PrestartChecked { obstacles: prestart, .. } = &mut next
             && settings.awaits_stop()
         {
-            outlook.beside =
+            prestart.beside =
                 Some("its new port, instances or socket apply only after the old release has stopped".into());
         }
-        let is_returning = machine.ledger().returning;
-        failures.send_modify(|counts| counts.record(&next, sighting.borrow().as_ref(), is_returning));
+        let is_restoring = machine.ledger().returning;
+        failures.send_modify(|counts| counts.record(&next, sighting.borrow().as_ref(), is_restoring));
         for effect in machine.handle(next, clock::now()) {
-            if moment_of(&effect).is_some_and(|moment| settings.ends_machine(machine.ledger(), moment)) {
+            if reload_point_of(&effect)
+                .is_some_and(|point| settings.should_stop_machine(machine.ledger(), point))
+            {
                 break 'events;
             }
             match effect {
                 Effect::Persist(new_ledger) => {
                     ledger::save(&dir, (*new_ledger).clone())?;
-                    world.follow(&new_ledger);
+                    world.track_releases(&new_ledger);
                     current_link::update(&world, &service, &new_ledger);
                 }
                 Effect::Log(text) => info!(%service, "{text}"),
                 Effect::Propose { id, report } => {
+                    // The handoff benchmark matches this message, which means that a report is being sent.
                     debug!(%service, ?report, "reports");
-                    let (reporter, done, service) = (reporter.clone(), done.clone(), service.clone());
+                    let reporter = reporter.clone();
+                    let event_tx = event_tx.clone();
+                    let service = service.clone();
                     running.spawn(async move {
                         let began = clock::now();
                         let answer = reporter.report(service, report).await;
                         let took = clock::now().since(began);
                         // The receiver is dropped only when the agent stops.
-                        let _ = done.send(Event::ReportAnswered { id, answer, took });
+                        let _ = event_tx.send(Event::ReportAnswered { id, answer, took });
                     });
                 }
                 effect => {
-                    let (worlds, done) = (worlds.clone(), done.clone());
+                    let worlds = worlds.clone();
+                    let event_tx = event_tx.clone();
                     running.spawn(async move {
                         if let Some(event) = worlds.perform(effect).await {
-                            let _ = done.send(event);
+                            let _ = event_tx.send(event);
                         }
                     });
                 }
             }
         }
-        if settings.ends_machine(machine.ledger(), Moment::Between) {
+        if settings.should_stop_machine(machine.ledger(), ReloadPoint::AfterEvent) {
             break;
         }
         suspensions.report(&service, &machine.status());
@@ -186,10 +202,10 @@ pub async fn run(
         let recorded = machine.ledger();
         let is_down = status.availability == Availability::Out
             && recorded.last_served().is_some()
-            && (!recorded.returning || 0 < status.restarts);
-        if is_down && last_warning.is_none_or(|last| WARNING_INTERVAL <= clock::now().since(last)) {
+            && (!recorded.returning || status.restarts > 0);
+        if is_down && last_warning.is_none_or(|last| clock::now().since(last) >= WARNING_INTERVAL) {
             last_warning = Some(clock::now());
-            warn!(%service, why = status.trouble, restarts = status.restarts, "the service is down on this host");
+            warn!(%service, why = status.problem, restarts = status.restarts, "the service is down on this host");
         }
         status.health.serving = Some(worlds.serving(&machine));
         status.staging_progress = world.staging.of(status.staging.as_ref());
@@ -203,7 +219,7 @@ pub async fn run(
         };
         let before = sighting.send_replace(Some(status));
         if before.as_ref().map(urgent_fields) != sighting.borrow().as_ref().map(urgent_fields) {
-            moved.notify_one();
+            phase_changed.notify_one();
         }
         next = tokio::select! {
             () = stop.cancelled() => break,
@@ -213,12 +229,13 @@ pub async fn run(
                 let assigned = assignments.borrow_and_update().clone();
                 current_link::update(&world, &service, machine.ledger());
                 match assigned.services.get(&service) {
-                    Some(own) => {
-                        if let Some(change) = &own.change {
+                    Some(assignment) => {
+                        if let Some(change) = &assignment.change {
                             let rollout = change.rollout.map(|rollout| rollout.0);
+                            // The handoff benchmark matches this message.
                             debug!(%service, fence = %change.fence, rollout, "is assigned a change");
                         }
-                        Event::Assigned { revision: assigned.revision, assignment: Box::new(own.clone()) }
+                        Event::Assigned { revision: assigned.revision, assignment: Box::new(assignment.clone()) }
                     }
                     None => Event::DeadlinePassed,
                 }
@@ -230,8 +247,8 @@ pub async fn run(
             // The machine has nothing to do, but the status report must be rebuilt.
             Ok(()) = staging.changed() => Event::DeadlinePassed,
             () = clock::sleep_until(machine.deadline()) => Event::DeadlinePassed,
-            Some(ended) = running.join_next() => {
-                if let Err(error) = ended && error.is_panic() {
+            Some(joined) = running.join_next() => {
+                if let Err(error) = joined && error.is_panic() {
                     // The task's event will never arrive. A new run resumes from the ledger and the observed state.
                     std::panic::resume_unwind(error.into_panic());
                 }
@@ -244,20 +261,20 @@ pub async fn run(
     Ok(())
 }
 
-async fn watch_process(world: Arc<World>, done: mpsc::UnboundedSender<Event>) {
-    let mut seen = None;
+async fn watch_process(world: Arc<World>, event_tx: mpsc::UnboundedSender<Event>) {
+    let mut last_change = None;
     loop {
-        let observed = match seen {
-            Some(seen) => world.supervisor.changed(seen).await,
+        let observed = match last_change {
+            Some(last_change) => world.supervisor.changed(last_change).await,
             None => world.supervisor.observe().await,
         };
         match observed {
             Ok(observation) => {
-                seen = Some(observation.change);
+                last_change = Some(observation.change_count);
                 if let Some(secrets) = &world.secrets
                     && [Side::A, Side::B]
                         .into_iter()
-                        .any(|side| matches!(observation.of(side).process, Process::Exited { .. }))
+                        .any(|side| matches!(observation.side(side).process, Process::Exited { .. }))
                 {
                     // A rotated secret may have caused the exit. The keeper restarts the service itself, with the
                     // values cached by then.
@@ -265,13 +282,13 @@ async fn watch_process(world: Arc<World>, done: mpsc::UnboundedSender<Event>) {
                         warn!(error = %Chain(&fault), "cannot refresh the secrets");
                     }
                 }
-                if done.send(Event::ProcessChanged(observation)).is_err() {
+                if event_tx.send(Event::ProcessChanged(observation)).is_err() {
                     return;
                 }
             }
             Err(error) => {
                 // A new keeper restarts its change counter.
-                seen = None;
+                last_change = None;
                 debug!(error = %Chain(&error), "cannot watch the supervisor");
                 tokio::time::sleep(WATCH_RETRY_DELAY).await;
             }

@@ -39,7 +39,7 @@ impl ProbeContext {
                 launcher: Some(Launcher {
                     program: own_program::keeper(),
                     argument: container::SUBCOMMAND,
-                    not_run: (container::init::EXIT_NOT_STARTED, container::init::ERROR_PREFIX),
+                    start_failure: (container::init::EXIT_NOT_STARTED, container::init::ERROR_PREFIX),
                 }),
                 ..CommandContext::default()
             },

@@ -32,10 +32,11 @@ pub struct Worlds {
     /// Side B.
     pub second: Option<Arc<World>>,
     select: Select,
-    /// Side B is in use but not configured, so the next start is on side A.
+    /// Side B is still in use, although `beside` is no longer configured, so the next start is on side A.
     returns_to_a: bool,
-    /// One side still deregisters ports of removed instances that now belong to the other side.
-    collides: bool,
+    /// Whether the ports of one side's removed instances, which it still deregisters from the balancer, now belong to
+    /// the other side.
+    ports_collide: bool,
     /// When the balancer was last asked whether it supports two targets on a host, and the obstacle that it reported.
     balancer_obstacle: Mutex<Option<(Timestamp, Option<String>)>>,
 }
@@ -47,9 +48,9 @@ impl Worlds {
         second: Option<Arc<World>>,
         select: Select,
         returns_to_a: bool,
-        collides: bool,
+        ports_collide: bool,
     ) -> Self {
-        Self { first, second, select, returns_to_a, collides, balancer_obstacle: Mutex::default() }
+        Self { first, second, select, returns_to_a, ports_collide, balancer_obstacle: Mutex::default() }
     }
 
     fn of(&self, side: Side) -> &World {
@@ -78,18 +79,22 @@ impl Worlds {
         };
         let beside = if let Effect::PrestartCheck { beside, .. } = &effect { *beside } else { None };
         let mut event = self.of(side).perform(effect).await?;
-        if let (Event::PrestartChecked { outlook, .. }, Some(age)) = (&mut event, beside) {
+        if let (Event::PrestartChecked { obstacles: prestart, .. }, Some(age)) = (&mut event, beside) {
             let (capacity, balancer) = tokio::join!(
                 timeout(CHECK_TIMEOUT, self.capacity_obstacle(side)),
                 self.balancer_obstacle(age)
             );
-            let found =
-                capacity.ok().flatten().or(balancer).or(self.collides.then(|| PORT_COLLISION.to_owned()));
-            outlook.beside = found.map(|why| format!("{why}, or use a policy with beside = false"));
+            let obstacle = capacity
+                .ok()
+                .flatten()
+                .or(balancer)
+                .or(self.ports_collide.then(|| PORT_COLLISION.to_owned()));
+            prestart.beside = obstacle.map(|why| format!("{why}, or use a policy with beside = false"));
         }
-        if let (Event::PrestartChecked { outlook, .. }, Side::B, true) = (&mut event, side, self.returns_to_a)
+        if let (Event::PrestartChecked { obstacles: prestart, .. }, Side::B, true) =
+            (&mut event, side, self.returns_to_a)
         {
-            outlook.host = outlook
+            prestart.host = prestart
                 .host
                 .take()
                 .or(timeout(CHECK_TIMEOUT, self.capacity_obstacle(side)).await.ok().flatten());
@@ -102,28 +107,30 @@ impl Worlds {
         Some(event)
     }
 
-    /// Compares the listeners of a new copy on `side` with the old one's, if its grant asks for that.
+    /// Returns a message if the new copy of the service, on `side`, listens on fewer ports than the old copy. Checks
+    /// this only if the change's grant sets `compares_ports`.
     async fn missing_ports(&self, side: Side) -> Option<String> {
-        let assignment = self.first.site.assignments.borrow().clone();
+        let assignment = self.first.context.assignments.borrow().clone();
         let grant = assignment.services.get(self.first.definitions.service.as_ref()?)?.change.as_ref();
         let grant = grant.filter(|grant| grant.compares_ports && grant.phase <= PhaseKind::Probing)?;
-        let seen = self.first.supervisor.observe().await.ok()?;
-        if !matches!(seen.of(side).process, Process::Running { fence, .. } if fence == grant.fence) {
+        let observation = self.first.supervisor.observe().await.ok()?;
+        if !matches!(observation.side(side).process, Process::Running { fence, .. } if fence == grant.fence) {
             return None;
         }
-        let [old, new] = [side.other(), side].map(|side| pids_of(seen.of(side)));
-        let addresses = self.first.site.addresses.iter().chain(&self.second.as_ref()?.site.addresses);
+        let [old, new] = [side.other(), side].map(|side| pids_of(observation.side(side)));
+        let addresses = self.first.context.addresses.iter().chain(&self.second.as_ref()?.context.addresses);
         let assigned: Vec<u16> = addresses.map(SocketAddr::port).collect();
         tokio::task::spawn_blocking(move || checks::missing_ports(old, new, &assigned)).await.ok()?
     }
 
     /// Why the service cannot start on the side opposite `serving`, if it cannot.
     async fn capacity_obstacle(&self, serving: Side) -> Option<String> {
-        let seen = self.first.supervisor.observe().await.ok()?;
+        let observation = self.first.supervisor.observe().await.ok()?;
         // Skip the port check if the service still has a process there: it is stopped before the start.
-        let is_empty = seen.of(serving.other()).nothing_runs();
-        let addresses = if is_empty { self.of(serving.other()).site.addresses.clone() } else { Vec::new() };
-        let pids = if self.returns_to_a { BTreeSet::new() } else { pids_of(seen.of(serving)) };
+        let is_empty = observation.side(serving.other()).nothing_runs();
+        let addresses =
+            if is_empty { self.of(serving.other()).context.addresses.clone() } else { Vec::new() };
+        let pids = if self.returns_to_a { BTreeSet::new() } else { pids_of(observation.side(serving)) };
         tokio::task::spawn_blocking(move || checks::second_copy_obstacle(&addresses, pids)).await.ok()?
     }
 
@@ -131,27 +138,28 @@ impl Worlds {
     /// previous result.
     async fn balancer_obstacle(&self, age: Duration) -> Option<String> {
         let (balancer, _) = self.first.balancer.as_ref()?;
-        let known = || self.balancer_obstacle.lock().unwrap_or_else(PoisonError::into_inner);
-        let (at, before) = known().clone().unzip();
-        let before = before.flatten();
-        let age = if before.is_some() { age.min(OBSTACLE_MAX_AGE) } else { age };
-        if at.is_some_and(|at| clock::now().since(at) < age) {
-            return before;
+        let cache = || self.balancer_obstacle.lock().unwrap_or_else(PoisonError::into_inner);
+        let (checked_at, cached) = cache().clone().unzip();
+        let cached = cached.flatten();
+        let age = if cached.is_some() { age.min(OBSTACLE_MAX_AGE) } else { age };
+        if checked_at.is_some_and(|checked_at| clock::now().since(checked_at) < age) {
+            return cached;
         }
-        let now = timeout(CHECK_TIMEOUT, balancer.two_targets_obstacle())
+        let obstacle = timeout(CHECK_TIMEOUT, balancer.two_targets_obstacle())
             .await
             .ok()
             .and_then(Result::ok)
-            .unwrap_or(before);
-        *known() = Some((clock::now(), now.clone()));
-        now
+            .unwrap_or(cached);
+        *cache() = Some((clock::now(), obstacle.clone()));
+        obstacle
     }
 }
 
-fn pids_of(seen: &Observation) -> BTreeSet<u32> {
-    let pids = seen.instances.iter().chain([&seen.process]).filter_map(|process| match process {
-        Process::Running { pid, .. } => Some(*pid),
-        Process::Stopped | Process::Exited { .. } => None,
-    });
+fn pids_of(observation: &Observation) -> BTreeSet<u32> {
+    let pids =
+        observation.instances.iter().chain([&observation.process]).filter_map(|process| match process {
+            Process::Running { pid, .. } => Some(*pid),
+            Process::Stopped | Process::Exited { .. } => None,
+        });
     pids.collect()
 }

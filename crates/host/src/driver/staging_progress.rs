@@ -31,13 +31,14 @@ impl Default for StagingProgress {
 impl StagingProgress {
     /// Returns the callback through which the store reports on this release. Only one release is staged at a time.
     pub(crate) fn begin(&self, release: &ReleaseId) -> Progress {
-        let (last, release) = (self.last.clone(), release.clone());
+        let last = self.last.clone();
+        let release = release.clone();
         let published_at: Mutex<Option<Timestamp>> = Mutex::new(None);
         Progress::new(move |so_far| {
             let now = clock::now();
             // A panic cannot leave the timestamp half-written.
             let mut published_at = published_at.lock().unwrap_or_else(PoisonError::into_inner);
-            if published_at.is_none_or(|published_at| MIN_INTERVAL <= now.since(published_at)) {
+            if published_at.is_none_or(|published_at| now.since(published_at) >= MIN_INTERVAL) {
                 *published_at = Some(now);
                 last.send_replace(Some((release.clone(), so_far)));
             }
@@ -56,7 +57,7 @@ impl StagingProgress {
     /// The latest update, if it is for this release.
     pub(crate) fn of(&self, release: Option<&ReleaseId>) -> Option<StageProgress> {
         let last = self.last.borrow();
-        last.as_ref().filter(|(about, _)| Some(about) == release).map(|(_, so_far)| *so_far)
+        last.as_ref().filter(|(id, _)| Some(id) == release).map(|(_, so_far)| *so_far)
     }
 }
 

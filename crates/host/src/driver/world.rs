@@ -18,7 +18,7 @@ use supervisor::responder::ResponderClient;
 use tokio::sync::watch;
 
 use super::{
-    assets::SpareStagings, definitions::Definitions, preverify::PreVerification,
+    assets::AssetStagings, definitions::Definitions, preverify::PreVerification,
     staging_progress::StagingProgress,
 };
 use crate::{
@@ -40,7 +40,7 @@ pub struct World {
     pub balancer: Option<(Arc<dyn Balancer>, Target)>,
     pub store: Arc<dyn ReleaseStore>,
     pub supervisor: Arc<dyn Supervisor>,
-    /// The prober and the host's own probe. Without one, a release may define a probe.
+    /// The prober, and the probe from the host's configuration. If the host sets no probe, a release may define one.
     pub prober: Option<(Arc<dyn Prober>, ProbeSpec)>,
     /// The last results of the prober and the balancer for each instance.
     pub last_checks: Arc<LastChecks>,
@@ -65,7 +65,7 @@ pub struct World {
     /// The verification that runs while the host drains.
     pub preverification: Arc<PreVerification>,
     /// The service's directories and addresses on this host.
-    pub site: Arc<Site>,
+    pub context: Arc<SideContext>,
     /// The instances that the balancer, supervisor and prober apply to.
     pub selected: Selection,
     /// Where cgroups are created, or why they are unavailable.
@@ -79,19 +79,19 @@ impl World {
             host_keys: self.definitions.host_keys.clone(),
             programs: self.programs.clone(),
             variables: self.environment.clone(),
-            release_variables: self.site.release_variables.clone(),
-            directories: self.site.directories.clone(),
+            release_variables: self.context.release_variables.clone(),
+            directories: self.context.directories.clone(),
         }
     }
 
     /// Reads the service's secret values, and returns all that are known.
     pub fn mask(&self) -> Arc<Mask> {
-        self.masks.with(&self.secret_store().map(|store| store.files()).unwrap_or_default());
-        self.masks.with(&self.programs.environment_files)
+        self.masks.add_files(&self.secret_store().map(|store| store.files()).unwrap_or_default());
+        self.masks.add_files(&self.programs.environment_files)
     }
 
     fn secret_store(&self) -> Option<Store> {
-        Some(Store::of(&self.site.directories.state, self.definitions.service.as_ref()?))
+        Some(Store::of(&self.context.directories.state, self.definitions.service.as_ref()?))
     }
 
     /// The file with the fleet's secrets for this release. It overrides the host's environment files.
@@ -112,7 +112,7 @@ impl World {
 
 /// The directories and addresses of one side of a service on this host.
 #[derive(Debug)]
-pub struct Site {
+pub struct SideContext {
     pub(crate) side: Side,
     pub(crate) release_variables: ReleaseVariables,
     pub(crate) assignments: watch::Receiver<Arc<Assignment>>,
@@ -122,30 +122,30 @@ pub struct Site {
     /// The keepers' directory, if they hold the service's sockets.
     pub(crate) keepers: Option<PathBuf>,
     pub(super) foreign: Mutex<ForeignListeners>,
-    /// Held while the prestart checks run. A hung check outlives its timeout, and a second one would only hang too.
+    /// Held while the prestart checks run. A hung check outlives its timeout, and a second check would only hang too.
     pub(super) check_running: Arc<tokio::sync::Mutex<()>>,
     /// Held while assets are shared, for the same reason.
     pub(super) sharing_assets: Arc<tokio::sync::Mutex<()>>,
-    pub(super) spare_stagings: Mutex<SpareStagings>,
-    /// The last check of the balancer has passed. Both sides share it.
+    pub(super) asset_stagings: Mutex<AssetStagings>,
+    /// Whether the last check of the balancer passed. Both sides share this flag.
     pub(crate) is_balancer_usable: Arc<AtomicBool>,
 }
 
 /// Other programs on the service's ports.
 #[derive(Debug, Default)]
 pub(super) struct ForeignListeners {
-    /// At the last check, the service had never run on this host.
-    pub(super) first: bool,
-    /// The addresses that no process of the service had been started for at the last check.
-    pub(super) untried: Vec<SocketAddr>,
+    /// Whether the service had never run on this host at the last prestart check.
+    pub(super) is_first_start: bool,
+    /// The addresses that were new at the last prestart check: the service had not yet been started on them.
+    pub(super) new_addresses: Vec<SocketAddr>,
     /// The foreign listeners right before the last start.
     pub(super) before_start: Vec<Listener>,
 }
 
-impl Site {
+impl SideContext {
     /// Treats any listener that exists before the next start as foreign. Call it when the service has moved to new ports.
     pub fn distrust_listeners(&self) {
-        self.lock().untried.clone_from(&self.addresses);
+        self.lock().new_addresses.clone_from(&self.addresses);
     }
 
     pub(crate) fn new(releases: PathBuf, state: PathBuf, addresses: Vec<SocketAddr>) -> Self {
@@ -159,7 +159,7 @@ impl Site {
             foreign: Mutex::default(),
             check_running: Arc::default(),
             sharing_assets: Arc::default(),
-            spare_stagings: Mutex::default(),
+            asset_stagings: Mutex::default(),
             is_balancer_usable: Arc::default(),
         }
     }

@@ -1,7 +1,7 @@
 //! Gives each service a range of user and group ids that nothing else on the host uses.
 //!
-//! Services that share a persistent folder unpack that release with the range of one of them. Their other releases keep
-//! their ids, so a rollback needs no new files.
+//! If a release makes several services share a persistent folder, they all unpack that release with one service's
+//! range. Their other releases keep their ids, so a rollback does not have to unpack anything again.
 
 use std::{
     fs, io,
@@ -30,8 +30,8 @@ impl Images {
     /// The range that contains `id`, whichever service it belongs to.
     pub(crate) fn range_with(&self, id: u32) -> Option<Range<u32>> {
         let services = fs::read_dir(self.state.join(IMAGES)).ok()?.flatten();
-        let firsts = services.filter_map(|entry| read(&entry.path()));
-        firsts.map(|first| first..first + Container::IDS).find(|ids| ids.contains(&id))
+        let first_ids = services.filter_map(|entry| read(&entry.path()));
+        first_ids.map(|first| first..first + Container::IDS).find(|ids| ids.contains(&id))
     }
 
     /// The ids with which a release is unpacked.
@@ -49,7 +49,8 @@ impl Images {
         all
     }
 
-    /// The first id for a release that the services `pushed` get. A shared folder keeps its owners if possible.
+    /// Chooses the first id of the range with which to unpack `release`. `pushed` lists the services that get the
+    /// release. If they share a folder, the range that already owns the folder is preferred.
     pub(super) fn choose_ids(&self, release: &ReleaseId, pushed: &[ServiceName]) -> io::Result<u32> {
         let own = self.allocate_ids()?;
         let sharing = Sharing::staged(&self.state, release, pushed)?;
@@ -62,7 +63,8 @@ impl Images {
         }
     }
 
-    /// The first id. It depends on the service's name, so it is usually the same on every host.
+    /// Reserves the service's range if needed, and returns its first id. The range is derived from the service's name,
+    /// so it is usually the same on every host.
     fn allocate_ids(&self) -> io::Result<u32> {
         if let Some(ids) = self.ids() {
             return Ok(ids.start);

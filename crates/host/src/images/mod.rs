@@ -5,7 +5,7 @@
 //! - `first-id`: the start of its range of user and group ids
 //! - `layers/HASH/OFFSET`: the regular files of a layer, named by their position in it
 //! - `releases/ID/`: a release's root file system, made of hard links to those files
-//! - `roots/`: the changes of each running container that has the key `container`
+//! - `roots/`: the writable layer of each running container whose definition sets `container`
 //!
 //! Containers get the root read-only, or as the lower layer of an overlay, so hard links are safe.
 
@@ -39,13 +39,14 @@ const ROOTS: &str = "roots";
 /// This host's platform, such as `linux/amd64`.
 #[must_use]
 pub fn platform() -> String {
-    Platform::own().to_string()
+    Platform::native().to_string()
 }
 
-/// Deletes the files that ended containers have left, as after a power cut. The next collection retries a failure. Blocks.
+/// Deletes the files that exited containers have left, as after a power cut. If that fails, the next garbage
+/// collection tries again. Does blocking I/O.
 pub fn remove_unused_roots(state: &Path) {
     let services = fs::read_dir(state.join(IMAGES)).into_iter().flatten().flatten();
-    // A draft has an image's own files, which may be links.
+    // Skip the `.draft` folder. It holds files from an image, which may be links that must not be followed.
     let services =
         services.filter(|entry| entry.file_name().to_string_lossy().parse::<ServiceName>().is_ok());
     for roots in services.map(|service| service.path().join(ROOTS)).filter(|roots| roots.is_dir()) {
@@ -79,17 +80,18 @@ impl Images {
     /// Reads an unpacked release.
     pub(crate) fn open(&self, release: &ReleaseId) -> Result<Image, String> {
         let read = || {
-            let (config, root) = (Config::read(&staged(&self.state, release.as_str()))?, self.root(release));
+            let config = Config::read(&staged(&self.state, release.as_str()))?;
+            let root = self.root(release);
             Ok::<_, ociimage::Error>((User::find(&config.user, &Directory(&root))?, config, root))
         };
         let (user, config, root) = read().map_err(|error| Chain(&error).to_string())?;
-        let lost = || {
+        let missing_ids = || {
             format!(
                 "the record of its ids is missing or damaged; stop the service, and remove {}",
                 self.dir().display()
             )
         };
-        let first_id = self.ids_of(release).or_else(|| self.ids()).ok_or_else(lost)?.start;
+        let first_id = self.ids_of(release).or_else(|| self.ids()).ok_or_else(missing_ids)?.start;
         Ok(Image { images: self.clone(), release: release.clone(), config, root, first_id, user })
     }
 }
@@ -112,13 +114,14 @@ pub(crate) struct Image {
 impl Image {
     /// The image's user, as the host sees it.
     pub(crate) fn account(&self) -> Account {
-        let (uid, gid) = (self.first_id + self.user.uid, self.first_id + self.user.gid);
+        let uid = self.first_id + self.user.uid;
+        let gid = self.first_id + self.user.gid;
         Account { user: format!("{uid}:{gid}"), uid, gid }
     }
 
     /// Gives access to the service's folders as the image's user.
-    pub(crate) fn folders<T>(&self, with: impl FnOnce(&Folders<'_>) -> T) -> T {
-        with(&Folders {
+    pub(crate) fn folders<T>(&self, action: impl FnOnce(&Folders<'_>) -> T) -> T {
+        action(&Folders {
             state: &self.images.state,
             service: &self.images.service,
             account: Some(&self.account()),
@@ -126,7 +129,7 @@ impl Image {
         })
     }
 
-    /// The service's container. A mount of the host's replaces a writable folder with the same target.
+    /// The service's container. A mount in the host's configuration replaces a writable folder with the same target.
     pub(crate) fn container(&self, service: &ResolvedService) -> Result<Container, String> {
         let folders = self.folders(|folders| folders.image_mounts(self, &service.definition));
         let mut mounts = folders.map_err(|error| error.to_string())?;
@@ -155,7 +158,7 @@ impl Image {
         variables
     }
 
-    /// Adds the image's way to stop to the definition. As with Docker, only the main process gets the signal.
+    /// Adds the image's stop settings to the definition. As with Docker, only the main process gets the signal.
     pub(crate) fn with_defaults(
         &self,
         mut definition: Definition,

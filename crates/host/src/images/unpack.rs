@@ -20,17 +20,18 @@ use rustix::fs::{self as at, AtFlags, FileType, Gid, Mode, OFlags, Timespec, Tim
 
 use super::{IMAGES, Images, LAYERS, RELEASES, ROOTS, staged};
 
-/// Holds what is being written or removed. No service's name starts with a dot.
+/// The temporary folder for files that are being written or removed. No service's name starts with a dot.
 const DRAFT: &str = ".draft";
 /// The owner of a file whose own id is out of range.
 const NOBODY: u32 = 65_534;
 const ROOT: Metadata = Metadata { mode: 0o755, uid: 0, gid: 0, mtime_secs: 0 };
 
-/// Serializes all changes, so that a collection never sees an incomplete release.
+/// Serializes all changes, so that garbage collection never sees an incomplete release.
 static LOCK: Mutex<()> = Mutex::new(());
 
 impl Images {
-    /// Unpacks a verified release, unless that was done. `pushed` are all services that get it on this host. Blocks.
+    /// Unpacks a verified release, unless it is already unpacked. `pushed` lists all services that get the release on
+    /// this host. Does blocking I/O.
     pub(crate) fn unpack(
         &self,
         release: &ReleaseId,
@@ -71,7 +72,7 @@ impl Images {
         written.map_err(|error| Fault::new(FaultKind::Transient, attempted(), error))
     }
 
-    /// A copy with another service's ids has the first of them as its extension.
+    /// The folder of a layer. If `first_id` belongs to another service's range, the folder's name ends in `.FIRST_ID`.
     fn layer(&self, layer: &str, first_id: u32) -> PathBuf {
         let path = self.dir().join(LAYERS).join(layer);
         if self.ids().is_some_and(|own| own.start == first_id) {
@@ -154,7 +155,7 @@ impl Writer {
             };
             created.map_err(|errno| io::Error::other(format!("create {path:?}: {errno}")))?;
         }
-        // Afterwards, because a new entry changes the time of its directory.
+        // Set the metadata last, because creating an entry changes the modification time of its directory.
         for (path, entry) in tree.entries().filter(|(_, it)| !matches!(it.kind, Kind::File(_) | Kind::Device))
         {
             self.set_metadata(&root, path, &entry.metadata, matches!(entry.kind, Kind::Link(_)))?;
@@ -189,20 +190,21 @@ fn times(metadata: &Metadata) -> Timestamps {
     Timestamps { last_access: time, last_modification: time }
 }
 
-/// Removes the unpacked releases that have left the store, and then their layers. It covers all services, including removed
-/// ones. Blocks.
+/// Removes the unpacked releases that are no longer in the store, and then their layers. Covers all services, including
+/// removed ones. Does blocking I/O.
 pub(crate) fn collect(state: &Path, keep: &BTreeSet<ReleaseId>) -> io::Result<()> {
     let _guard = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     let draft = state.join(IMAGES).join(DRAFT);
     remove_tree(&draft)?;
     for service in names(&state.join(IMAGES))? {
-        let (dir, mut needed) = (state.join(IMAGES).join(service), BTreeSet::new());
+        let dir = state.join(IMAGES).join(service);
+        let mut needed = BTreeSet::new();
         for release in names(&dir.join(RELEASES))? {
             match staged(state, &release) {
                 source if !source.try_exists()? && keep.iter().all(|id| release != id.as_str()) => {
                     discard(&dir.join(RELEASES).join(release), &draft)?;
                 }
-                // The release keeps its files even without the layer's folder.
+                // If the config is unreadable, its layers are removed. That is safe: the release has hard links.
                 source => needed
                     .extend(Config::read(&source).unwrap_or_default().layers.into_iter().map(OsString::from)),
             }
@@ -216,7 +218,7 @@ pub(crate) fn collect(state: &Path, keep: &BTreeSet<ReleaseId>) -> io::Result<()
 }
 
 impl Images {
-    /// Deletes the unpacked files. The ids stay reserved, because files of the service may still have them.
+    /// Deletes the unpacked files. The ids stay reserved, because they may still own other files of the service.
     pub(crate) fn remove(&self) -> io::Result<()> {
         let _guard = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         let draft = self.state.join(IMAGES).join(DRAFT);

@@ -32,26 +32,26 @@ impl Balancers {
         (0..count).filter(|number| self.selected.contains(*number))
     }
 
-    fn targets(first: &Target, of: impl Iterator<Item = usize>) -> Vec<Target> {
+    fn targets(first: &Target, instances: impl Iterator<Item = usize>) -> Vec<Target> {
         let target = |number| Target { host: first.host.clone(), address: address_of(first.address, number) };
-        of.map(target).collect()
+        instances.map(target).collect()
     }
 
     /// Deregisters the targets, and returns the longest drain time.
     async fn leave_all(&self, targets: &[Target]) -> Result<Option<Duration>, Fault> {
-        let left = join_all(targets.iter().map(|target| self.balancer.leave(target))).await;
-        let left: Vec<_> = left.into_iter().collect::<Result<_, _>>()?;
-        Ok(left.into_iter().flatten().max())
+        let drain_times = join_all(targets.iter().map(|target| self.balancer.leave(target))).await;
+        let drain_times: Vec<_> = drain_times.into_iter().collect::<Result<_, _>>()?;
+        Ok(drain_times.into_iter().flatten().max())
     }
 
     /// Deregisters the targets of removed instances. A failure is retried at the next join or health query.
     async fn deregister_removed(&self, first: &Target) {
-        let behind = self.count.left_behind();
+        let behind = self.count.stale_targets();
         if behind.is_empty() {
             return;
         }
         let cleared = self.leave_all(&Self::targets(first, behind.clone())).await;
-        match cleared.map(|_| self.count.clear_left_behind()) {
+        match cleared.map(|_| self.count.clear_stale_targets()) {
             Ok(Ok(())) => info!(?behind, "deregistered removed instances"),
             Ok(Err(error)) => {
                 warn!(error = %Chain(&error), "cannot record that removed instances are deregistered");
@@ -67,14 +67,14 @@ impl Balancers {
 impl Balancer for Balancers {
     async fn join(&self, target: &Target) -> Result<(), Fault> {
         self.deregister_removed(target).await;
-        let targets = Self::targets(target, self.numbers(self.count.present()));
+        let targets = Self::targets(target, self.numbers(self.count.current()));
         let joined = join_all(targets.iter().map(|target| self.balancer.join(target))).await;
         joined.into_iter().collect()
     }
 
     /// Deregisters every target that may be registered, including those left by a start with another count.
     async fn leave(&self, target: &Target) -> Result<Option<Duration>, Fault> {
-        self.leave_all(&Self::targets(target, self.numbers(self.count.reach()))).await
+        self.leave_all(&Self::targets(target, self.numbers(self.count.upper_bound()))).await
     }
 
     async fn health(&self, target: &Target) -> Result<TargetHealth, Fault> {
@@ -84,17 +84,19 @@ impl Balancer for Balancers {
     /// The returned age is that of the oldest response.
     async fn health_within(&self, target: &Target, age: Duration) -> Result<(TargetHealth, Duration), Fault> {
         self.deregister_removed(target).await;
-        let targets = Self::targets(target, self.numbers(self.count.present()));
-        let read = join_all(targets.iter().map(|target| self.balancer.health_within(target, age))).await;
-        let read = read.into_iter().collect::<Result<Vec<_>, Fault>>()?;
-        for (number, (health, _)) in self.numbers(self.count.present()).zip(&read) {
+        let targets = Self::targets(target, self.numbers(self.count.current()));
+        let responses = join_all(targets.iter().map(|target| self.balancer.health_within(target, age))).await;
+        let responses = responses.into_iter().collect::<Result<Vec<_>, Fault>>()?;
+        for (number, (health, _)) in self.numbers(self.count.current()).zip(&responses) {
             self.count.last_checks.record_balancer(number, *health == TargetHealth::InService);
         }
-        let oldest = read.iter().map(|(_, age)| *age).max().unwrap_or_default();
-        let named =
+        let oldest = responses.iter().map(|(_, age)| *age).max().unwrap_or_default();
+        let with_label =
             |(number, (health, _)): (usize, (TargetHealth, Duration))| (format!("instance {number}"), health);
         Ok((
-            combine_health(&self.numbers(self.count.present()).zip(read).map(named).collect::<Vec<_>>()),
+            combine_health(
+                &self.numbers(self.count.current()).zip(responses).map(with_label).collect::<Vec<_>>(),
+            ),
             oldest,
         ))
     }

@@ -22,11 +22,11 @@ const FILE: &str = "instances.json";
 pub struct Count {
     file: PathBuf,
     wanted: usize,
-    reach: usize,
-    present: AtomicUsize,
+    upper_bound: usize,
+    current: AtomicUsize,
     /// The number of targets that may be registered.
-    most: AtomicUsize,
-    writing: Mutex<()>,
+    max_registered: AtomicUsize,
+    write_lock: Mutex<()>,
     /// The results from all probers and balancers that share this count.
     pub(crate) last_checks: Arc<LastChecks>,
 }
@@ -39,7 +39,8 @@ enum Stored {
         instances: usize,
         /// The number of targets that may be registered. Defaults to `instances`.
         #[serde(default)]
-        most: usize,
+        #[serde(rename = "most")]
+        max_registered: usize,
     },
 }
 
@@ -50,25 +51,26 @@ impl Count {
     /// The file is damaged or unreadable.
     pub fn open(service: &Path, wanted: usize) -> Result<Arc<Self>, FileError> {
         let file = service.join(FILE);
-        let (present, most) =
-            state_file::read(&file)?.map_or((1, 1), |Stored::V1 { instances, most }| (instances, most));
-        let (present, wanted) = (present.max(1), wanted.max(1));
-        let most = most.max(present);
+        let (current, max_registered) = state_file::read(&file)?
+            .map_or((1, 1), |Stored::V1 { instances, max_registered }| (instances, max_registered));
+        let current = current.max(1);
+        let wanted = wanted.max(1);
+        let max_registered = max_registered.max(current);
         Ok(Arc::new(Self {
             file,
             wanted,
-            reach: wanted.max(most),
-            present: AtomicUsize::new(present),
-            most: AtomicUsize::new(most),
-            writing: Mutex::default(),
+            upper_bound: wanted.max(max_registered),
+            current: AtomicUsize::new(current),
+            max_registered: AtomicUsize::new(max_registered),
+            write_lock: Mutex::default(),
             last_checks: Arc::default(),
         }))
     }
 
     /// The number of instances at the last start. These are the ones being monitored.
     #[must_use]
-    pub fn present(&self) -> usize {
-        self.present.load(Ordering::Acquire)
+    pub fn current(&self) -> usize {
+        self.current.load(Ordering::Acquire)
     }
 
     /// The configured number of instances.
@@ -79,39 +81,40 @@ impl Count {
 
     /// An upper bound on the number of instances, now and after the next start. Constant while the agent runs.
     #[must_use]
-    pub fn reach(&self) -> usize {
-        self.reach
+    pub fn upper_bound(&self) -> usize {
+        self.upper_bound
     }
 
     /// Switches to the configured count, and stores it before returning. All instances must be stopped.
     ///
     /// # Errors
     /// The file cannot be written. The count is then unchanged.
-    pub(super) fn renew(&self) -> Result<(), FileError> {
-        let _guard = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
-        if self.present() != self.wanted {
-            let most = self.most.load(Ordering::Acquire).max(self.wanted);
-            state_file::write(&self.file, &Stored::V1 { instances: self.wanted, most })?;
-            self.most.store(most, Ordering::Release);
-            self.present.store(self.wanted, Ordering::Release);
+    pub(super) fn apply_wanted(&self) -> Result<(), FileError> {
+        let _guard = self.write_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.current() != self.wanted {
+            let max_registered = self.max_registered.load(Ordering::Acquire).max(self.wanted);
+            state_file::write(&self.file, &Stored::V1 { instances: self.wanted, max_registered })?;
+            self.max_registered.store(max_registered, Ordering::Release);
+            self.current.store(self.wanted, Ordering::Release);
         }
         Ok(())
     }
 
     /// Removed instances whose targets may still be registered. After a reboot with a lower count, they were never drained.
-    pub(super) fn left_behind(&self) -> Range<usize> {
-        self.present().max(self.wanted)..self.most.load(Ordering::Acquire)
+    pub(super) fn stale_targets(&self) -> Range<usize> {
+        self.current().max(self.wanted)..self.max_registered.load(Ordering::Acquire)
     }
 
     /// Records that the removed instances have been deregistered.
     ///
     /// # Errors
     /// The file cannot be written. The instances are then deregistered again later.
-    pub(super) fn clear_left_behind(&self) -> Result<(), FileError> {
-        let _guard = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
-        let (present, most) = (self.present(), self.present().max(self.wanted));
-        state_file::write(&self.file, &Stored::V1 { instances: present, most })?;
-        self.most.store(most, Ordering::Release);
+    pub(super) fn clear_stale_targets(&self) -> Result<(), FileError> {
+        let _guard = self.write_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let current = self.current();
+        let max_registered = self.current().max(self.wanted);
+        state_file::write(&self.file, &Stored::V1 { instances: current, max_registered })?;
+        self.max_registered.store(max_registered, Ordering::Release);
         Ok(())
     }
 }
@@ -124,24 +127,32 @@ mod tests {
     fn the_started_count_survives_a_configuration_change() {
         let dir = tempfile::tempdir().unwrap();
         let first = Count::open(dir.path(), 3).unwrap();
-        assert_eq!((first.present(), first.reach()), (1, 3), "the new count should not apply yet");
-        first.renew().unwrap();
+        assert_eq!((first.current(), first.upper_bound()), (1, 3), "the new count should not apply yet");
+        first.apply_wanted().unwrap();
         let second = Count::open(dir.path(), 2).unwrap();
-        assert_eq!((second.present(), second.wanted(), second.reach()), (3, 2, 3));
-        second.renew().unwrap();
-        assert_eq!((second.present(), second.reach()), (2, 3), "removed instances should be remembered");
-        assert_eq!(second.left_behind(), 2..3, "the third may still be registered");
+        assert_eq!((second.current(), second.wanted(), second.upper_bound()), (3, 2, 3));
+        second.apply_wanted().unwrap();
+        assert_eq!(
+            (second.current(), second.upper_bound()),
+            (2, 3),
+            "removed instances should be remembered"
+        );
+        assert_eq!(second.stale_targets(), 2..3, "the third may still be registered");
         let third = Count::open(dir.path(), 2).unwrap();
-        assert_eq!((third.reach(), third.left_behind()), (3, 2..3), "the count survives an agent restart");
-        third.clear_left_behind().unwrap();
-        assert!(third.left_behind().is_empty());
-        assert_eq!(Count::open(dir.path(), 2).unwrap().reach(), 2);
+        assert_eq!(
+            (third.upper_bound(), third.stale_targets()),
+            (3, 2..3),
+            "the count survives an agent restart"
+        );
+        third.clear_stale_targets().unwrap();
+        assert!(third.stale_targets().is_empty());
+        assert_eq!(Count::open(dir.path(), 2).unwrap().upper_bound(), 2);
     }
 
     #[test]
     fn single_instance_writes_no_file() {
         let dir = tempfile::tempdir().unwrap();
-        Count::open(dir.path(), 1).unwrap().renew().unwrap();
+        Count::open(dir.path(), 1).unwrap().apply_wanted().unwrap();
         assert!(!dir.path().join(FILE).exists());
     }
 
@@ -149,7 +160,7 @@ mod tests {
     fn v1_format_is_readable_unless_truncated() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join(FILE), r#"{"version":"v1","instances":4}"#).unwrap();
-        assert_eq!(Count::open(dir.path(), 1).unwrap().present(), 4);
+        assert_eq!(Count::open(dir.path(), 1).unwrap().current(), 4);
         std::fs::write(dir.path().join(FILE), r#"{"version":"v1","inst"#).unwrap();
         assert!(matches!(Count::open(dir.path(), 1), Err(FileError::Damaged { .. })));
     }

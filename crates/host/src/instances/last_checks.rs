@@ -26,8 +26,8 @@ impl LastChecks {
         self.lock().entry(instance).or_default().is_in_balancer = is_in_service;
     }
 
-    /// Counts the `running` instances that passed their checks. Discards the probes of the others, which say nothing
-    /// about their next processes.
+    /// Counts the `running` instances that passed their checks. Discards the probe result of each instance that is not
+    /// running, because the result says nothing about that instance's next process.
     pub(crate) fn count_serving(&self, running: &Instances, has_probe: bool, has_balancer: bool) -> u32 {
         let mut all = self.lock();
         for (instance, results) in all.iter_mut() {

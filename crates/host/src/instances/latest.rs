@@ -1,9 +1,10 @@
 //! Keeps the latest observation of each keeper, so that responses that arrive out of order do not mix two points in time.
 //!
-//! Several calls query all keepers concurrently. Without this, two calls could get the same sum of change counters for
-//! different states, or a smaller sum after a larger one. With it, the merged observation only moves forward, unless a
-//! keeper lost its record and restarted its counter. Such a response is not out of order, so it is accepted, and the
-//! host machine observes again when it sees it.
+//! Several calls query all keepers concurrently, and each call sums the keepers' change counters. Without this module,
+//! two calls could get the same sum for different states, or a smaller sum after a larger one.
+//!
+//! The sum still decreases if a keeper has lost its record and restarted its counter. Such a response is not out of
+//! order, so it is accepted. When the host machine sees the smaller sum, it requests a fresh observation.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -11,7 +12,7 @@ use ports::supervisor::Observation;
 
 /// A logical time that orders requests and responses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Moment(u64);
+pub(super) struct LogicalTime(u64);
 
 /// The latest observation of each keeper.
 #[derive(Debug)]
@@ -23,7 +24,7 @@ pub(super) struct LatestObservations {
 struct State {
     now: u64,
     /// Each keeper's latest observation, and when it arrived.
-    latest: Vec<Option<(Observation, Moment)>>,
+    latest: Vec<Option<(Observation, LogicalTime)>>,
 }
 
 impl LatestObservations {
@@ -32,25 +33,31 @@ impl LatestObservations {
     }
 
     /// Returns the time of a request. Call it before querying a keeper.
-    pub(super) fn begin_request(&self) -> Moment {
+    pub(super) fn begin_request(&self) -> LogicalTime {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         state.now += 1;
-        Moment(state.now)
+        LogicalTime(state.now)
     }
 
-    /// Records the response to a request made at `asked`. Returns it, or a newer observation that overtook it.
-    pub(super) fn record_response(&self, number: usize, asked: Moment, answer: Observation) -> Observation {
+    /// Records the response to a request made at `requested_at`. Returns it, or a newer observation that overtook it.
+    pub(super) fn record_response(
+        &self,
+        number: usize,
+        requested_at: LogicalTime,
+        response: Observation,
+    ) -> Observation {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         state.now += 1;
-        let now = Moment(state.now);
-        let Some(latest) = state.latest.get_mut(number) else { return answer };
-        if let Some((newer, received)) = latest.as_ref().filter(|(last, _)| answer.change < last.change)
-            && asked < *received
+        let now = LogicalTime(state.now);
+        let Some(latest) = state.latest.get_mut(number) else { return response };
+        if let Some((newer, received)) =
+            latest.as_ref().filter(|(last, _)| response.change_count < last.change_count)
+            && requested_at < *received
         {
             return newer.clone();
         }
-        *latest = Some((answer.clone(), now));
-        answer
+        *latest = Some((response.clone(), now));
+        response
     }
 }
 
@@ -62,7 +69,7 @@ mod tests {
 
     fn observation(change: u64) -> Observation {
         Observation {
-            change,
+            change_count: change,
             process: Process::Stopped,
             migration: None,
             fence: None,
@@ -76,14 +83,14 @@ mod tests {
         let newest = LatestObservations::new(2);
         let first = newest.begin_request();
         let second = newest.begin_request();
-        assert_eq!(newest.record_response(0, second, observation(11)).change, 11);
+        assert_eq!(newest.record_response(0, second, observation(11)).change_count, 11);
         assert_eq!(
-            newest.record_response(1, first, observation(3)).change,
+            newest.record_response(1, first, observation(3)).change_count,
             3,
             "keepers should be independent"
         );
         assert_eq!(
-            newest.record_response(0, first, observation(10)).change,
+            newest.record_response(0, first, observation(10)).change_count,
             11,
             "the newer response overtook it"
         );
@@ -95,6 +102,6 @@ mod tests {
         let first = newest.begin_request();
         newest.record_response(0, first, observation(11));
         let second = newest.begin_request();
-        assert_eq!(newest.record_response(0, second, observation(1)).change, 1);
+        assert_eq!(newest.record_response(0, second, observation(1)).change_count, 1);
     }
 }

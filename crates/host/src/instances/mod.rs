@@ -1,8 +1,9 @@
 //! Runs several instances of a service on one host, each with its own keeper, port and balancer target.
 //!
-//! [`Supervisors`], [`Probers`] and [`Balancers`] each implement a port by combining the instances: all of them, or
-//! the [`Selection`] that an effect of the host machine names. Instance 0 has the service's own
-//! port and directory, and runs its migrations. Instance *n* has that port plus *n*, and the directory `instances/n`.
+//! [`Supervisors`], [`Probers`] and [`Balancers`] each implement a trait of the `ports` crate by combining the
+//! instances: all of them, or the [`Selection`] that an effect of the host machine names. Instance 0 has the service's
+//! own port and directory, and runs its migrations. Instance *n* has that port plus *n*, and the directory
+//! `instances/n`.
 //!
 //! # Instance count
 //!
@@ -50,7 +51,7 @@ pub use self::count::Count;
 pub use self::last_checks::LastChecks;
 pub use self::prober::Probers;
 pub use self::selection::Selection;
-pub use self::sides::{OnSide, beside_dir};
+pub use self::sides::{SideSupervisor, beside_dir};
 pub use self::supervisor::Supervisors;
 pub(crate) use self::supervisor::reported_tail;
 

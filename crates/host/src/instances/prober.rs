@@ -18,7 +18,7 @@ pub struct Probers<P> {
 impl<P: Prober> Probers<P> {
     /// Creates a prober for each possible instance.
     pub fn new(make: impl FnMut(usize) -> P, count: Arc<Count>) -> Self {
-        Self { probers: (0..count.reach()).map(make).collect(), count, selected: Selection::default() }
+        Self { probers: (0..count.upper_bound()).map(make).collect(), count, selected: Selection::default() }
     }
 
     /// The same probers, limited to `selected`.
@@ -32,8 +32,8 @@ impl<P: Prober> Probers<P> {
 impl<P: Prober> Prober for Probers<P> {
     /// Passes if all pass. Otherwise reports the first failure.
     async fn probe(&self, spec: &ProbeSpec, address: SocketAddr) -> Result<(), ProbeFailure> {
-        let present = self.count.present();
-        let probes = self.selected.of(self.probers.iter().take(present));
+        let instances = self.count.current();
+        let probes = self.selected.of(self.probers.iter().take(instances));
         let probes = probes.map(|(number, prober)| async move {
             let result = prober.probe(spec, address_of(address, number)).await;
             if !matches!(result, Err(ProbeFailure::NotRun(_))) {
@@ -42,21 +42,21 @@ impl<P: Prober> Prober for Probers<P> {
             (number, result)
         });
         let probes: Vec<_> = probes.collect();
-        let named = |number: usize, message: String| match present {
+        let with_label = |number: usize, message: String| match instances {
             1 => message,
             _ => format!("instance {number}: {message}"),
         };
         let probed = join_all(probes).await.into_iter();
         let failed: Vec<_> = probed.filter_map(|(number, probed)| Some((number, probed.err()?))).collect();
         // A failed probe is more informative than one that could not be run.
-        let missed = |(_, failure): &&(usize, ProbeFailure)| matches!(failure, ProbeFailure::Failed(_));
-        match failed.iter().find(missed).or(failed.first()).cloned() {
+        let is_failed = |(_, failure): &&(usize, ProbeFailure)| matches!(failure, ProbeFailure::Failed(_));
+        match failed.iter().find(is_failed).or(failed.first()).cloned() {
             None => Ok(()),
             Some((number, ProbeFailure::Failed(message))) => {
-                Err(ProbeFailure::Failed(named(number, message)))
+                Err(ProbeFailure::Failed(with_label(number, message)))
             }
             Some((number, ProbeFailure::NotRun(message))) => {
-                Err(ProbeFailure::NotRun(named(number, message)))
+                Err(ProbeFailure::NotRun(with_label(number, message)))
             }
         }
     }

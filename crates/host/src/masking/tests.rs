@@ -9,12 +9,12 @@ fn whole_partial_and_rotated_values_are_masked() {
     let all = ServiceMasks::default();
     let masks = all.of(&"web".parse().unwrap());
     std::fs::write(&files[0].path, "OLD=rotated-away\n").unwrap();
-    masks.with(&files);
+    masks.add_files(&files);
     let text = "URL=pg://shop:pässword1@db/x\nKEY='first-line\nsecond-line'\nSHORT=1234567\nA=abcdefgh\nB=efghijkl\n";
     std::fs::write(&files[0].path, text).unwrap();
-    let mask = masks.with(&files);
+    let mask = masks.add_files(&files);
     assert_eq!(all.of(&"api".parse().unwrap()).known().apply("pg://shop:p", true), "pg://shop:p");
-    for (text, is_cut, masked) in [
+    for (text, is_truncated, masked) in [
         ("to pg://shop:pässword1@db/x: no", false, "to [secret]: no"),
         ("bad pässword1", false, "bad [secret]"),
         ("> second-line 1234567 rotated-away", false, "> [secret] 1234567 [secret]"),
@@ -22,14 +22,14 @@ fn whole_partial_and_rotated_values_are_masked() {
         ("d-away and pg://shop:pä", true, "[secret] and [secret]"),
         ("d-away and pg://", false, "d-away and pg://"),
     ] {
-        assert_eq!(mask.apply(text, is_cut), masked);
+        assert_eq!(mask.apply(text, is_truncated), masked);
     }
 }
 
 fn load(masks: &Masks, path: PathBuf, values: &[String]) -> Arc<Mask> {
     let lines = values.iter().enumerate().map(|(number, value)| format!("V{number}='{value}'"));
     std::fs::write(&path, lines.collect::<Vec<_>>().join("\n")).unwrap();
-    masks.with(&[EnvironmentFile { path, optional: false }])
+    masks.add_files(&[EnvironmentFile { path, optional: false }])
 }
 
 #[test]
@@ -47,7 +47,8 @@ fn only_rotated_values_are_evicted() {
     assert!(!parts.contains(&format!("0-{:0100}", 0)));
 }
 
-/// Values have few distinct letters, so they overlap and contain each other. Other output has none of those letters.
+/// The secret values use at most three letters, so they overlap and contain each other. The other output has none of
+/// those letters, so a letter that remains after masking is part of a secret.
 #[test]
 fn no_part_of_a_value_survives_cuts_or_erasure() {
     const LETTERS: [char; 3] = ['A', 'B', 'Ä'];
@@ -56,13 +57,13 @@ fn no_part_of_a_value_survives_cuts_or_erasure() {
     std::fs::create_dir(dir.path().join("logs")).unwrap();
     for seed in 0..200 {
         let mut random = StdRng::seed_from_u64(seed);
-        let variety = random.random_range(1..=3);
-        let source: Vec<char> = (0..120).map(|_| LETTERS[random.random_range(0..variety)]).collect();
-        let mut draw = || {
+        let letter_count = random.random_range(1..=3);
+        let source: Vec<char> = (0..120).map(|_| LETTERS[random.random_range(0..letter_count)]).collect();
+        let mut random_range = || {
             let start = random.random_range(0..60);
             start..start + random.random_range(8..60)
         };
-        let ranges = vec![draw(), draw(), draw(), draw()];
+        let ranges = vec![random_range(), random_range(), random_range(), random_range()];
         let texts =
             |ranges: Vec<Range<usize>>| ranges.into_iter().map(|range| String::from_iter(&source[range]));
         let values: Vec<String> = texts(ranges.clone()).collect();

@@ -22,11 +22,11 @@ pub(super) fn list(state: &Path, service: &ServiceName) -> Vec<String> {
     used.map(|folder| folder.display().to_string()).collect()
 }
 
-/// Deletes the data, except what other services use. Other hosts may share what is linked or mounted, so that stays
-/// too. Returns what is kept.
+/// Deletes the data, except folders that other services use. Linked or mounted folders stay too, because other hosts
+/// may share them. Returns a description of each folder that is kept.
 pub(super) fn delete_unused(settings: &Settings, service: &ServiceName) -> Result<Vec<String>, RemovalError> {
     let used = used_paths(settings, service);
-    let mut kept = of_removed_partners(settings, service);
+    let mut kept = folders_of_removed_services(settings, service);
     for folder in folders(&settings.agent.state_dir, service).into_iter().filter(|it| it.exists()) {
         let is_external = |path: &Path| path.is_symlink() || is_mount_point(path);
         if folder.parent().is_some_and(is_external) || is_external(&folder) {
@@ -59,8 +59,9 @@ pub(super) fn delete_unused(settings: &Settings, service: &ServiceName) -> Resul
     Ok(kept)
 }
 
-/// The shared folders that are stored under another removed service, and go only with that one's data.
-fn of_removed_partners(settings: &Settings, service: &ServiceName) -> Vec<String> {
+/// Describes the shared folders that `service` links to, but that are stored under another removed service. They are
+/// deleted only with that other service's data.
+fn folders_of_removed_services(settings: &Settings, service: &ServiceName) -> Vec<String> {
     let state = &settings.agent.state_dir;
     let own = state.join(data::FOLDER).join(service.as_str());
     let describe = |link: PathBuf| {
@@ -72,7 +73,8 @@ fn of_removed_partners(settings: &Settings, service: &ServiceName) -> Vec<String
     entries(&own).into_iter().chain(entries(&own.join(data::SHARED))).filter_map(describe).collect()
 }
 
-/// Removes the folder if it is empty. Device numbers would not reveal a bind mount.
+/// Detects a mount point by trying to remove the folder, because device numbers would not reveal a bind mount. As a
+/// side effect, an ordinary empty folder is removed.
 fn is_mount_point(folder: &Path) -> bool {
     fs::remove_dir(folder).is_err_and(|error| error.kind() == ErrorKind::ResourceBusy)
 }

@@ -7,7 +7,7 @@ use model::{
     fleet::{JobEnd, JobRun},
 };
 use ports::{Fault, FaultKind, supervisor::Exit};
-use supervisor::runs::{self, About, Mode, Modes, Request, Run, Status};
+use supervisor::runs::{self, Mode, Modes, Request, Run, RunInfo, Status};
 
 use super::{RunError, dir, make_room};
 use crate::{
@@ -19,21 +19,22 @@ use crate::{
 /// A job that is ready to start.
 pub struct PreparedJob {
     run: Run,
-    about: About,
+    info: RunInfo,
     request: Request,
 }
 
 /// The settings of a job's run that its release does not define.
 pub struct JobOptions {
     pub by: String,
-    /// In RFC 3339.
+    /// The time for which the run was scheduled, in RFC 3339 format.
     pub scheduled_at: String,
     pub log_limit_bytes: u64,
     pub open_files: Option<u64>,
 }
 
 impl PreparedJob {
-    /// Does all slow work. Uses the grant's release and secrets, whatever this host is serving.
+    /// Does all slow preparation before [`Self::start`]. Uses the grant's release and secrets, whatever this host is
+    /// serving.
     pub async fn new(
         world: &World,
         service: &ServiceName,
@@ -51,22 +52,22 @@ impl PreparedJob {
         }
         let root = world.store.verify(&release.id).await?;
         let mut launch =
-            world.describe(grant.fence, release, root, Purpose::Command(program, arguments)).await?;
+            world.prepare_launch(grant.fence, release, root, Purpose::Command(program, arguments)).await?;
         launch.environment.extend([
             ("DEPLOYINATOR_RUN".into(), grant.id()),
             ("DEPLOYINATOR_JOB".into(), grant.job.to_string()),
             ("DEPLOYINATOR_SCHEDULED_AT".into(), scheduled_at),
         ]);
 
-        let parent = dir(&world.site.directories.state, service);
-        let assigned = world.site.assignments.borrow().jobs.get(service).cloned().unwrap_or_default();
-        make_room(&parent, |about| {
+        let parent = dir(&world.context.directories.state, service);
+        let assigned = world.context.assignments.borrow().jobs.get(service).cloned().unwrap_or_default();
+        make_room(&parent, |info| {
             let reported =
-                about.job.as_ref().filter(|old| assigned.runs.iter().all(|it| it.id() != old.id()))?;
-            // All removed jobs share one group.
+                info.job.as_ref().filter(|old| assigned.runs.iter().all(|it| it.id() != old.id()))?;
+            // Group finished runs by job. Runs of jobs that the release no longer defines share one group.
             Some(release.jobs(service).position(|job| job.name == reported.job))
         })?;
-        let about = About {
+        let info = RunInfo {
             release: release.id.clone(),
             secrets: release.secrets,
             command: job.command.clone(),
@@ -77,13 +78,13 @@ impl PreparedJob {
             timeout: Some(job.timeout),
         };
         let request = Request { launch, mode: Mode::Detached, log_limit_bytes, open_files };
-        Ok(Self { run: Run::at(parent.join(grant.id())), about, request })
+        Ok(Self { run: Run::at(parent.join(grant.id())), info, request })
     }
 
-    /// After an error, the command has definitely not run.
+    /// Starts the job. After an error, the command has definitely not run.
     pub async fn start(self) -> Result<(), RunError> {
-        let about = About { began_ms: clock::wall().0, ..self.about };
-        self.run.start(&own_program::keeper(), about, &self.request, &Modes::default()).await?;
+        let info = RunInfo { began_ms: clock::wall().0, ..self.info };
+        self.run.start(&own_program::keeper(), info, &self.request, &Modes::default()).await?;
         Ok(())
     }
 }

@@ -28,32 +28,33 @@ impl SecretsFile {
         let text = fs::read_to_string(&self.file).unwrap_or_default();
         let head: BTreeSet<&str> = text.lines().next().unwrap_or_default().split(' ').collect();
         let file = EnvironmentFile { path: self.file.clone(), optional: true };
-        let mut known = supervisor::environment::read(&[file]).unwrap_or_default();
-        // Discard a value that was read from a different address.
-        known.retain(|name, _| {
+        let mut cached = supervisor::environment::read(&[file]).unwrap_or_default();
+        // Discard a value if its variable now refers to another secret. The first line records each value's source.
+        cached.retain(|name, _| {
             self.wanted.get(name).is_some_and(|secret| head.contains(format!("{name}={secret}").as_str()))
         });
-        Ok(known)
+        Ok(cached)
     }
 
     /// The secrets to read because one of their variables has no cached value.
     pub(super) fn missing(&self) -> Result<BTreeSet<Secret>, Fault> {
-        let known = self.read()?;
-        let missing = self.wanted.iter().filter(|(name, _)| !known.contains_key(*name));
-        Ok(missing.map(|(_, secret)| secret.whole()).collect())
+        let cached = self.read()?;
+        let missing = self.wanted.iter().filter(|(name, _)| !cached.contains_key(*name));
+        Ok(missing.map(|(_, secret)| secret.without_key()).collect())
     }
 
     /// Stores all variables of one secret at once, so that values that belong together change together. A variable that fails keeps its cached value.
-    pub(super) fn store(&self, whole: &Secret, text: &str) -> Result<(), Fault> {
-        let known = self.read()?;
-        let (mut values, mut result) = (known.clone(), Ok(()));
-        for (name, secret) in self.wanted.iter().filter(|(_, secret)| secret.whole() == *whole) {
+    pub(super) fn store(&self, whole_secret: &Secret, text: &str) -> Result<(), Fault> {
+        let cached = self.read()?;
+        let mut values = cached.clone();
+        let mut result = Ok(());
+        for (name, secret) in self.wanted.iter().filter(|(_, secret)| secret.without_key() == *whole_secret) {
             match value(secret, text) {
                 Ok(value) => drop(values.insert(name.clone(), value)),
                 Err(fault) => result = Err(fault),
             }
         }
-        if values != known
+        if values != cached
             && let Err(error) = self.write(&values)
         {
             let _ = fs::remove_file(self.temporary());
@@ -71,9 +72,9 @@ impl SecretsFile {
             }
             _ => (),
         }
-        let found = fs::symlink_metadata(&self.root);
-        let found = found.map_err(|error| Fault::new(FaultKind::Transient, attempted(), error))?;
-        if found.is_dir() && found.uid() == geteuid().as_raw() && found.mode() & 0o077 == 0 {
+        let metadata = fs::symlink_metadata(&self.root);
+        let metadata = metadata.map_err(|error| Fault::new(FaultKind::Transient, attempted(), error))?;
+        if metadata.is_dir() && metadata.uid() == geteuid().as_raw() && metadata.mode() & 0o077 == 0 {
             return Ok(());
         }
         Err(Fault::new(FaultKind::Permanent, attempted(), "other users can read or change it: remove it"))
@@ -99,11 +100,11 @@ impl SecretsFile {
 }
 
 /// Extracts a variable's value from the whole secret.
-fn value(secret: &Secret, whole: &str) -> Result<String, Fault> {
-    let Provider::SecretsManager { key: Some(key) } = &secret.provider else { return Ok(whole.to_owned()) };
+fn value(secret: &Secret, content: &str) -> Result<String, Fault> {
+    let Provider::SecretsManager { key: Some(key) } = &secret.provider else { return Ok(content.to_owned()) };
     let invalid = |message: &str| Fault::new(FaultKind::Permanent, format!("read {secret}"), message);
     // The error must not quote the content, which is secret.
-    let values: Value = serde_json::from_str(whole).map_err(|_| invalid("it is not JSON"))?;
+    let values: Value = serde_json::from_str(content).map_err(|_| invalid("it is not JSON"))?;
     match &values[key] {
         Value::String(value) => Ok(value.clone()),
         value @ (Value::Number(_) | Value::Bool(_)) => Ok(value.to_string()),

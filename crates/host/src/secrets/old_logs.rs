@@ -19,7 +19,8 @@ use crate::{
 
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// A `known` value that overlaps a deleted one is erased whole, because the rest of it would match no mask.
+/// Overwrites the `deleted` values in all logs below the directory `service`. If a `known` secret overlaps a deleted
+/// value, it is overwritten too, because its remaining part could no longer be recognized and masked.
 pub(crate) fn erase(service: &Path, deleted: &Mask, known: &Mask) -> io::Result<()> {
     let sides = [service.to_owned(), instances::beside_dir(service)];
     let keepers = sides.iter().flat_map(|side| instances::dirs_in(side).into_values());
@@ -92,7 +93,7 @@ mod tests {
         let path = dir.path().join("env");
         let logs = dir.path().join("beside/instances/1/logs");
         fs::write(&path, "A=hunter2-hunter2\n").unwrap();
-        let mask = Masks::default().with(&[EnvironmentFile { path, optional: false }]);
+        let mask = Masks::default().add_files(&[EnvironmentFile { path, optional: false }]);
         fs::create_dir_all(&logs).unwrap();
         fs::write(logs.join("empty.log"), "").unwrap();
         let text = |value: &[u8]| [&vec![b'.'; CHUNK_BYTES - 4], value, b"\n\xff", value].concat();

@@ -20,7 +20,7 @@ pub(super) struct Schedule {
     /// One entry per secret, even if several variables use it.
     entries: BTreeMap<Secret, Entry>,
     /// The deadline until which a start waits for the refresh.
-    hurry_until: Instant,
+    prioritize_until: Instant,
 }
 
 #[derive(Debug, Default)]
@@ -45,17 +45,17 @@ impl Schedule {
     pub(super) fn new(secrets: impl Iterator<Item = Secret>) -> Self {
         Self {
             entries: secrets.map(|secret| (secret, Entry::default())).collect(),
-            hurry_until: Instant::now(),
+            prioritize_until: Instant::now(),
         }
     }
 
-    pub(super) fn hurry_until(&mut self, deadline: Instant) {
-        self.hurry_until = deadline;
+    pub(super) fn prioritize_until(&mut self, deadline: Instant) {
+        self.prioritize_until = deadline;
     }
 
     /// How many reads may be in flight.
     pub(super) fn concurrency(&self) -> usize {
-        if Instant::now() < self.hurry_until || self.is_reading_missing() {
+        if Instant::now() < self.prioritize_until || self.is_reading_missing() {
             CONCURRENCY
         } else {
             BACKGROUND_CONCURRENCY
@@ -110,7 +110,7 @@ impl Schedule {
     }
 
     /// Fails if a value is missing. Of several faults, reports a permanent one first, because an operator must fix it.
-    pub(super) fn verdict(&self) -> Result<(), Fault> {
+    pub(super) fn ensure_complete(&self) -> Result<(), Fault> {
         let faults =
             self.entries.values().filter(|entry| entry.missing).filter_map(|entry| entry.fault.as_ref());
         match faults.min_by_key(|(kind, ..)| (*kind != FaultKind::Permanent, *kind == FaultKind::Throttled)) {

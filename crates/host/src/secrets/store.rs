@@ -18,7 +18,7 @@ use std::{
 use model::{
     Fence, Revision, ServiceName,
     fleet::Holdings,
-    secrets::{Assigned, BatchId, Entries, Entry, Held, MAX_TOTAL_BYTES, Version},
+    secrets::{AssignedSecrets, BatchId, Entries, Entry, MAX_TOTAL_BYTES, StoredSecrets, Version},
     time::WallTime,
 };
 use ports::supervisor::EnvironmentFile;
@@ -28,11 +28,11 @@ use super::{file::quoted, old_logs};
 use crate::{ledger, masking::Masks};
 
 const VALUES: &str = "values.json";
-/// How long a batch waits for the change that names it.
+/// How long a received batch of values is kept while no assignment refers to it.
 const UNCLAIMED_MS: u64 = 10 * 60 * 1000;
 const MAX_UNCLAIMED: usize = 16;
 
-/// Calls of operators and the synchronization both change the files.
+/// Serializes changes to the files, which come from both operators' calls and the background synchronization.
 static LOCK: Mutex<()> = Mutex::new(());
 
 /// Values by batch and name.
@@ -43,9 +43,10 @@ struct Content {
     values: Values,
     /// The batches that no assignment has named yet, with the time of their arrival.
     unclaimed: BTreeMap<BatchId, WallTime>,
-    /// The last assignment that changed the content. An older one must not delete anything.
+    /// The revision of the last assignment that changed the content. An older assignment must not delete anything.
     revision: Revision,
-    /// The host has joined a cluster that has not granted it the secrets yet, and may have their only copy.
+    /// Set while the host's new cluster has not granted it the secrets. The host may have the only copy, so it deletes
+    /// nothing.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     awaits_grant: bool,
 }
@@ -65,7 +66,7 @@ impl Content {
     fn render(&self, entries: &Entries) -> Option<Result<String, String>> {
         let values = entries.iter().map(|(name, entry)| Some((name, self.get(&entry.batch, name)?)));
         let values: Vec<_> = values.collect::<Option<_>>()?;
-        if MAX_TOTAL_BYTES < values.iter().map(|(_, value)| value.len()).sum() {
+        if values.iter().map(|(_, value)| value.len()).sum::<usize>() > MAX_TOTAL_BYTES {
             return Some(Err(format!(
                 "the values have more than {} KiB in all; unset some",
                 MAX_TOTAL_BYTES >> 10
@@ -121,13 +122,13 @@ impl Store {
         self.write(VALUES, &serde_json::to_vec(&content)?)
     }
 
-    /// Whether the service's values would exceed their total limit with these.
+    /// Whether adding `new` would take the service's values over their total size limit.
     #[must_use]
     pub fn would_overflow(&self, new: &Values) -> bool {
         let content = self.read().unwrap_or_default();
         let claimed = content.values.iter().filter(|(batch, _)| !content.unclaimed.contains_key(*batch));
         let by_name: BTreeMap<&String, &String> = claimed.chain(new).flat_map(|(_, values)| values).collect();
-        MAX_TOTAL_BYTES < by_name.values().map(|value| value.len()).sum()
+        by_name.values().map(|value| value.len()).sum::<usize>() > MAX_TOTAL_BYTES
     }
 
     /// Those of the wanted values that this host has.
@@ -138,7 +139,8 @@ impl Store {
         &self,
         wanted: impl IntoIterator<Item = (&'a BatchId, &'a String)>,
     ) -> io::Result<Values> {
-        let (content, mut found) = (self.read()?, Values::new());
+        let content = self.read()?;
+        let mut found = Values::new();
         for (batch, name) in wanted {
             if let Some(value) = content.get(batch, name) {
                 found.entry(batch.clone()).or_default().insert(name.clone(), value.clone());
@@ -163,8 +165,8 @@ impl Store {
         self.write(VALUES, &serde_json::to_vec(&content)?)
     }
 
-    /// Adds the names of this host's secrets to its holdings, where the checkpoint lacks them. Values that nothing else
-    /// names become staged changes, so that they are kept.
+    /// Adds the names of this host's secrets to `holdings`, where its checkpoint lacks them. In a partial checkpoint,
+    /// values that belong to no version are recorded as staged changes, so that they are not deleted.
     ///
     /// # Errors
     /// The values cannot be read.
@@ -199,7 +201,7 @@ impl Store {
     /// A file cannot be changed.
     pub fn prune(
         &self,
-        assigned: &Assigned,
+        assigned: &AssignedSecrets,
         revision: Revision,
         in_use: &BTreeSet<Fence>,
         now: WallTime,
@@ -214,14 +216,15 @@ impl Store {
         let kept: Vec<PathBuf> =
             versions.chain(in_use.iter().copied()).map(|id| self.file(id).path).collect();
         let (kept, old): (Vec<_>, Vec<_>) = self.files().into_iter().partition(|it| kept.contains(&it.path));
-        let mask_of = |files| Masks::default().with(files);
+        let mask_of = |files| Masks::default().add_files(files);
         if !old.is_empty()
             && let Some((service, mask)) = self.0.parent().zip(mask_of(&old).without(&mask_of(&kept)))
         {
-            old_logs::erase(service, &mask, &masks.with(&self.files()))?;
+            old_logs::erase(service, &mask, &masks.add_files(&self.files()))?;
         }
         old.into_iter().try_for_each(|file| fs::remove_file(file.path))?;
-        let (mut content, wanted) = (before.clone(), assigned.values());
+        let mut content = before.clone();
+        let wanted = assigned.values();
         content.awaits_grant = false;
         let mut arrivals: Vec<WallTime> = content.unclaimed.values().copied().collect();
         arrivals.sort_unstable();
@@ -244,11 +247,12 @@ impl Store {
     /// Writes the file of each assigned version whose values are all here, and returns what this host has. Without
     /// `may_add`, it writes no new version.
     #[must_use]
-    pub fn assemble(&self, assigned: &Assigned, may_add: bool) -> Held {
+    pub fn assemble(&self, assigned: &AssignedSecrets, may_add: bool) -> StoredSecrets {
         let _guard = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
-        let (content, mut held) = (self.read().unwrap_or_default(), Held::default());
+        let content = self.read().unwrap_or_default();
+        let mut available = StoredSecrets::default();
         if !assigned.is_granted {
-            return held;
+            return available;
         }
         for version in &assigned.versions {
             let path = self.file(version.id).path;
@@ -259,20 +263,21 @@ impl Store {
                     .map_err(|error| error.to_string()),
             });
             match written {
-                Some(Err(trouble)) => held.trouble = Some(trouble),
-                _ => held.versions.extend(path.exists().then_some(version.id)),
+                Some(Err(error)) => available.fetch_error = Some(error),
+                _ => available.versions.extend(path.exists().then_some(version.id)),
             }
         }
-        held.staged = assigned.staged.values().map(|entry| entry.batch.clone()).collect();
+        available.staged = assigned.staged.values().map(|entry| entry.batch.clone()).collect();
         for (_, entry) in
             assigned.staged.iter().filter(|(name, entry)| content.get(&entry.batch, name).is_none())
         {
-            held.staged.remove(&entry.batch);
+            available.staged.remove(&entry.batch);
         }
-        held
+        available
     }
 
-    /// A damaged file counts as empty, because other hosts have the values. Its parse error could quote one.
+    /// A damaged file counts as empty, because other hosts have the values. The parse error is dropped, because it
+    /// could quote a secret.
     fn read(&self) -> io::Result<Content> {
         match fs::read(self.0.join(VALUES)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Content::default()),

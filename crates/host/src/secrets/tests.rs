@@ -111,7 +111,7 @@ async fn throttled_read_is_retried_at_once_and_a_refused_one_later() {
     let (secrets, source) = secrets(&dir, 2);
     *source.faults.lock().unwrap() = vec![("/000", FaultKind::Throttled), ("/001", FaultKind::Permanent)];
     for _ in 0..2 {
-        let fault = secrets.check().await.expect_err("one is missing");
+        let fault = secrets.check().await.expect_err("one secret should be missing");
         assert_eq!(Chain(&fault).to_string(), "read ssm:/001: refused");
     }
     assert_eq!(source.take_reads(), ["/000", "/001", "/000"]);

@@ -12,7 +12,7 @@ use crate::{
     images::{self, Images},
 };
 
-/// The release need not be staged.
+/// Returns the first obstacle. The release need not be staged.
 pub(crate) fn find(
     settings: &Settings,
     service: &ServiceName,
@@ -23,7 +23,8 @@ pub(crate) fn find(
     let state = &settings.agent.state_dir;
     let mut sharing = Sharing::of(release);
     sharing.folders_of(service).first()?;
-    // A service that gets the release joins its application, as in a rename.
+    // Find the services of other applications. A service that gets this release is not among them: it moves to the
+    // release's application, as when an application is renamed.
     let foreign = settings.services.keys().filter(|name| {
         *name != service
             && !pushed.contains(name)
@@ -36,7 +37,7 @@ pub(crate) fn find(
 
     let check = Check { state, service, release: &release.id, pushed, sharing };
     if is_serving(state, service, &release.id) {
-        return check.started_apart();
+        return check.running_unshared();
     }
     check
         .foreign_link(&foreign)
@@ -50,14 +51,15 @@ struct Check<'a> {
     state: &'a Path,
     service: &'a ServiceName,
     release: &'a ReleaseId,
-    /// In the order of the push. Empty in later checks.
+    /// The services that get the release, in the order of the push. Empty in checks that run after the push.
     pushed: &'a [ServiceName],
     sharing: Sharing,
 }
 
 impl Check<'_> {
-    /// Links are made at a start, and a push of the running release causes none.
-    fn started_apart(&self) -> Option<String> {
+    /// Detects a service that runs the release without its links. Only a start creates them, and pushing the running
+    /// release causes no start.
+    fn running_unshared(&self) -> Option<String> {
         let Self { state, service, sharing, .. } = self;
         let mut partners =
             sharing.partners(service).into_iter().filter(|(_, other)| self.pushed.contains(other));
@@ -89,7 +91,8 @@ impl Check<'_> {
         })
     }
 
-    /// Only a joint push shows that the services are meant to share, and starts both with the same folder.
+    /// Detects a service that lists the same folder, but is not in the push. Sharing must begin with a push to both
+    /// services, which shows that it is intended, and starts both with the same folder.
     fn missing_partner(&self) -> Option<String> {
         let Self { state, service, sharing, pushed, .. } = self;
         pushed.first()?;
@@ -132,7 +135,8 @@ impl Check<'_> {
         Some(conflict.to_string())
     }
 
-    /// Predicts [`taken_from_holder`], as far as this host knows the image. The start checks it again.
+    /// Detects a push order that would cause a [`takeover_obstacle`]. `user` is the new image's user, if known. The
+    /// start checks again.
     fn wrong_order(&self, user: Option<&str>) -> Option<String> {
         let Self { state, service, sharing, release, .. } = self;
         let later = &self.pushed[self.pushed.iter().position(|name| name == *service)? + 1..];
@@ -143,13 +147,14 @@ impl Check<'_> {
             if old.is_image() && config_of(state, &old)?.user == user? {
                 return None;
             }
-            taken_from_holder(state, service, release, &path)
+            takeover_obstacle(state, service, release, &path)
         })
     }
 }
 
-/// Why `service` must not change the owner of `path`: its holder still needs it, and a failure would not give it back.
-pub(crate) fn taken_from_holder(
+/// Why `service` must not change the owner of `path`: the service that stores the folder still uses it, and a failed
+/// start would not restore the owner.
+pub(crate) fn takeover_obstacle(
     state: &Path,
     service: &ServiceName,
     release: &ReleaseId,
@@ -169,7 +174,7 @@ pub(crate) fn taken_from_holder(
     })
 }
 
-/// The definition in service, if `path` is one of its persistent folders.
+/// The definition from the service's serving release, if `path` is one of its persistent folders.
 fn definition_using(state: &Path, service: &ServiceName, path: &Path) -> Option<Definition> {
     let definition = Definition::of(&serving(state, service)?, service, &BTreeSet::new()).ok()?;
     let path = path.canonicalize().ok()?;

@@ -67,9 +67,9 @@ pub async fn run(services: &[Service]) -> bool {
 impl Service {
     /// Undoes a shutdown's drain, for a service that was started although the agent cannot run.
     pub async fn rejoin(&self) {
-        let front = self.sides().find(|side| side.site.side == self.ledger.front());
+        let front = self.sides().find(|side| side.context.side == self.ledger.front());
         let Some((balancer, target)) = front.and_then(|side| side.balancer.as_ref()) else { return };
-        if let Err(fault) = within(JOIN_TIMEOUT, "join the balancer", balancer.join(target)).await {
+        if let Err(fault) = with_timeout(JOIN_TIMEOUT, "join the balancer", balancer.join(target)).await {
             warn!(service = %self.name, error = %Chain(&fault), "the service may get no requests until the agent runs");
         }
     }
@@ -81,13 +81,14 @@ impl Service {
     async fn drain(&self, side: &World) {
         let Some((balancer, target)) = &side.balancer else { return };
         // A service may run although its keeper does not answer.
-        if observe(side).await.is_ok_and(|seen| is_stopped(&seen)) {
+        if observe(side).await.is_ok_and(|observation| is_stopped(&observation)) {
             return;
         }
         let policy = &self.ledger.policy;
         let deadline = Instant::now() + DRAIN_LIMIT;
         info!(service = %self.name, "draining for the shutdown");
-        match within(policy.deadlines.drain.min(DRAIN_LIMIT), "drain", leave(&**balancer, target)).await {
+        match with_timeout(policy.deadlines.drain.min(DRAIN_LIMIT), "drain", leave(&**balancer, target)).await
+        {
             Ok(()) => sleep(policy.settle.min(deadline.saturating_duration_since(Instant::now()))).await,
             Err(fault) => {
                 warn!(service = %self.name, error = %Chain(&fault), "stopping without a complete drain");
@@ -95,9 +96,11 @@ impl Service {
         }
     }
 
-    /// The keeper records the result of a migration that ends in time, and the next agent reports it.
+    /// Waits for a running migration. If it ends in time, the keeper records the result, and the next agent reports it.
     async fn await_migration(&self) {
-        let migrates = |seen: Observation| matches!(seen.migration, Some((_, MigrationRun::Running { .. })));
+        let migrates = |observation: Observation| {
+            matches!(observation.migration, Some((_, MigrationRun::Running { .. })))
+        };
         let ended = async {
             while observe(&self.worlds.first).await.is_ok_and(migrates) {
                 sleep(POLL_INTERVAL).await;
@@ -108,10 +111,11 @@ impl Service {
         }
     }
 
-    /// Jobs end before the services that they may use. The next agent reports their results.
+    /// Waits for running jobs, and stops them after [`JOB_LIMIT`]. Jobs must end before the services that they may use.
+    /// The next agent reports their results.
     async fn end_jobs(&self) {
         let began = Instant::now();
-        while let Ok(running) = jobs::running(&self.worlds.first.site.directories.state, &self.name)
+        while let Ok(running) = jobs::running(&self.worlds.first.context.directories.state, &self.name)
             && !running.is_empty()
             && began.elapsed() < DRAIN_LIMIT
         {
@@ -128,8 +132,9 @@ impl Service {
     async fn stop(&self, side: &World, limit: Duration) -> bool {
         let grace = self.ledger.policy.stop_grace.min(limit);
         let stop = async {
-            let seen = observe(side).await?;
-            let Some(fence) = seen.fence.max(self.ledger.fence).filter(|_| !is_stopped(&seen)) else {
+            let observation = observe(side).await?;
+            let Some(fence) = observation.fence.max(self.ledger.fence).filter(|_| !is_stopped(&observation))
+            else {
                 return Ok(());
             };
             if side.programs.holds_socket {
@@ -139,7 +144,7 @@ impl Service {
             info!(service = %self.name, "stopped for the shutdown");
             Ok(())
         };
-        let stopped = within(grace + KEEPER_TIMEOUT, "stop", stop).await;
+        let stopped = with_timeout(grace + KEEPER_TIMEOUT, "stop", stop).await;
         stopped
             .inspect_err(
                 |fault| warn!(service = %self.name, error = %Chain(fault), "cannot stop the service"),
@@ -155,7 +160,7 @@ async fn leave(balancer: &dyn Balancer, target: &Target) -> Result<(), Fault> {
             Err(fault) if fault.kind != FaultKind::Permanent => {
                 warn!(error = %Chain(&fault), "retrying the drain");
             }
-            left => break left?,
+            result => break result?,
         }
         sleep(POLL_INTERVAL).await;
     };
@@ -165,24 +170,24 @@ async fn leave(balancer: &dyn Balancer, target: &Target) -> Result<(), Fault> {
         }
         Ok(())
     };
-    within(drain_time.map_or(DRAIN_LIMIT, |time| time + 2 * POLL_INTERVAL), "drain", drained).await
+    with_timeout(drain_time.map_or(DRAIN_LIMIT, |time| time + 2 * POLL_INTERVAL), "drain", drained).await
 }
 
 async fn observe(side: &World) -> Result<Observation, Fault> {
     let observed = async { side.supervisor.observe().await.map_err(keeper_fault) };
-    Ok(within(KEEPER_TIMEOUT, "call the supervisor", observed).await?.of(side.site.side).clone())
+    Ok(with_timeout(KEEPER_TIMEOUT, "call the supervisor", observed).await?.side(side.context.side).clone())
 }
 
 /// A process that has exited does not count, because its keeper may restart it.
-fn is_stopped(seen: &Observation) -> bool {
-    seen.processes().iter().all(|process| *process == Process::Stopped)
+fn is_stopped(observation: &Observation) -> bool {
+    observation.processes().iter().all(|process| *process == Process::Stopped)
 }
 
 fn keeper_fault(error: ports::supervisor::SupervisorError) -> Fault {
     Fault::new(FaultKind::Transient, "call the supervisor", error)
 }
 
-async fn within<T>(
+async fn with_timeout<T>(
     limit: Duration,
     attempted: &str,
     call: impl Future<Output = Result<T, Fault>>,

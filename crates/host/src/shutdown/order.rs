@@ -3,16 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Groups services, given with their dependencies, into waves. Each stops after all services that depend on it.
-pub(super) fn waves<'a, N: Ord>(mut left: BTreeMap<&'a N, &BTreeSet<N>>) -> Vec<Vec<&'a N>> {
+pub(super) fn waves<'a, N: Ord>(mut remaining: BTreeMap<&'a N, &BTreeSet<N>>) -> Vec<Vec<&'a N>> {
     let mut waves = Vec::new();
-    while !left.is_empty() {
-        let is_needed = |name: &N| left.values().any(|dependencies| dependencies.contains(name));
-        let mut wave: Vec<&N> = left.keys().copied().filter(|name| !is_needed(name)).collect();
+    while !remaining.is_empty() {
+        let is_needed = |name: &N| remaining.values().any(|dependencies| dependencies.contains(name));
+        let mut wave: Vec<&N> = remaining.keys().copied().filter(|name| !is_needed(name)).collect();
         if wave.is_empty() {
             // A cycle has no order.
-            wave.extend(left.keys());
+            wave.extend(remaining.keys());
         }
-        left.retain(|name, _| !wave.contains(name));
+        remaining.retain(|name, _| !wave.contains(name));
         waves.push(wave);
     }
     waves

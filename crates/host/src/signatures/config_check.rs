@@ -13,7 +13,7 @@ use model::{ServiceName, signature::NAMESPACE};
 use ports::fault::Chain;
 
 use super::{
-    guard::{Admitted, FILE},
+    guard::{AdmittedRelease, FILE},
     keygen::{Crashed, PROGRAM, TempFile, read_signers},
     signers,
 };
@@ -37,15 +37,15 @@ pub fn warnings(settings: &Settings, service: &ServiceName) -> Vec<String> {
     let Some(rule) = settings.release_rules(service).and_then(|rules| rules.signatures) else {
         return Vec::new();
     };
-    let mut found = match read_signers(&rule.signers) {
+    let mut problems = match read_signers(&rule.signers) {
         Ok(text) => signer_warnings(rule, &text).unwrap_or_else(|error| {
             vec![format!("cannot check signatures: run {PROGRAM}: {error}; install the OpenSSH client, and put it on the agent's PATH")]
         }),
         Err(fault) => vec![format!("cannot check signatures: {}", Chain(&fault))],
     };
-    found.extend(crash_warning());
-    found.extend(running_release_warning(settings, service));
-    found
+    problems.extend(crash_warning());
+    problems.extend(running_release_warning(settings, service));
+    problems
 }
 
 /// Warns if `ssh-keygen` crashes on a sample signature. Checking its version is not enough, because some builds of 8.7
@@ -55,7 +55,8 @@ fn crash_warning() -> Option<String> {
         let file = TempFile(env::temp_dir().join(format!("deployinator-{}", uuid::Uuid::new_v4().simple())));
         fs::write(&file.0, text).is_ok().then_some(file)
     });
-    let (signers, signature) = (signers?, signature?);
+    let signers = signers?;
+    let signature = signature?;
     let mut command = Command::new(PROGRAM);
     command.args(["-Y", "find-principals", "-f"]).arg(&signers.0).arg("-s").arg(&signature.0);
     let signal = command.output().ok()?.status.signal()?;
@@ -65,8 +66,8 @@ fn crash_warning() -> Option<String> {
 fn running_release_warning(settings: &Settings, service: &ServiceName) -> Option<String> {
     let dir = ledger::service_dir(&settings.agent.state_dir, service);
     let release = ledger::load(&dir).ok()?.serving?.id;
-    let admitted: Vec<Admitted> = state_file::read(&dir.join(FILE)).ok()?.unwrap_or_default();
-    let is_signed = admitted.iter().any(|one| one.release == release && !one.people.is_empty());
+    let admitted: Vec<AdmittedRelease> = state_file::read(&dir.join(FILE)).ok()?.unwrap_or_default();
+    let is_signed = admitted.iter().any(|entry| entry.release == release && !entry.people.is_empty());
     (!is_signed).then(|| {
         format!(
             "{release} was started before signatures were required, and keeps running here, but a new host needs signatures for it. If it is not signed yet, run `deployinator sign {release} --service {service} --key FILE`"
@@ -77,24 +78,26 @@ fn running_release_warning(settings: &Settings, service: &ServiceName) -> Option
 /// Finds common mistakes. Only `ssh-keygen` decides whether a signature is valid.
 fn signer_warnings(rule: &Signatures, text: &str) -> io::Result<Vec<String>> {
     let file = rule.signers.display();
-    let (mut found, mut able) = (Vec::new(), Vec::new());
+    let mut problems = Vec::new();
+    let mut eligible = Vec::new();
     for line in signers::lines(text) {
         let namespaces = line.rest.split_once("namespaces=\"").and_then(|(_, list)| list.split('"').next());
         if !is_key(line.rest)? {
-            found.push(format!("{file}, line {}: must be a name and a public key", line.number));
+            problems.push(format!("{file}, line {}: must be a name and a public key", line.number));
         } else if namespaces.is_none_or(|list| list.contains(NAMESPACE) || list.contains(['*', '?'])) {
-            able.push(line);
+            eligible.push(line);
         }
     }
-    let has_authority = able.iter().any(signers::Line::is_authority);
-    let people = signers::people(able.into_iter());
+    let has_authority = eligible.iter().any(signers::Line::is_authority);
+    let people = signers::people(eligible.into_iter());
     if people.len() < rule.people && !has_authority {
-        let (wanted, able) = (rule.people, people.len());
-        found.push(format!(
-            "signatures.people is {wanted}, but {file} lets only {able} sign in the namespace {NAMESPACE}"
+        let wanted = rule.people;
+        let eligible = people.len();
+        problems.push(format!(
+            "signatures.people is {wanted}, but {file} lets only {eligible} sign in the namespace {NAMESPACE}"
         ));
     }
-    Ok(found)
+    Ok(problems)
 }
 
 /// Whether this is a public key, with or without options before it.

@@ -27,14 +27,14 @@ use super::{
 };
 use crate::state_file::{self, FileError};
 
-/// The list of [`Admitted`] releases in a service's directory, oldest first.
+/// The list of [`AdmittedRelease`] releases in a service's directory, oldest first.
 pub(super) const FILE: &str = "signed.json";
 /// The number of releases to remember, in addition to older ones that are still staged.
 const MAX_REMEMBERED: usize = 64;
 
 /// A release that this host may run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Admitted {
+pub(super) struct AdmittedRelease {
     pub(super) release: ReleaseId,
     /// The content digest. `None` for a release that ran before signatures were required, until the store supplies it.
     content: Option<String>,
@@ -49,7 +49,7 @@ pub struct Guard {
     service: ServiceName,
     dir: PathBuf,
     assignments: watch::Receiver<Arc<Assignment>>,
-    admitted: Mutex<Vec<Admitted>>,
+    admitted: Mutex<Vec<AdmittedRelease>>,
 }
 
 impl Guard {
@@ -61,7 +61,7 @@ impl Guard {
         ledger: &Ledger,
         assignments: watch::Receiver<Arc<Assignment>>,
     ) -> Result<Option<Self>, FileError> {
-        Self::with_history(settings, service, dir, ledger.ran().cloned().collect(), assignments)
+        Self::with_history(settings, service, dir, ledger.release_history().cloned().collect(), assignments)
     }
 
     /// Like [`Self::open`], with the releases that have run on this host.
@@ -84,17 +84,19 @@ impl Guard {
         };
         let admitted = match state_file::read(&file)? {
             Some(admitted) => admitted,
-            // The ledger is trusted only this once: later, a forged grant could put any release into it.
+            // Signatures were just enabled, so admit the releases that have already run. The ledger is trusted only
+            // this once: later, a forged grant could put any release into it.
             None => {
                 let ran: Vec<_> = ran
                     .into_iter()
-                    .map(|release| Admitted { release, content: None, people: Vec::new() })
+                    .map(|release| AdmittedRelease { release, content: None, people: Vec::new() })
                     .collect();
                 state_file::write(&file, &ran)?;
                 ran
             }
         };
-        let (cluster, service) = (settings.cluster.name.clone(), service.clone());
+        let cluster = settings.cluster.name.clone();
+        let service = service.clone();
         Ok(Some(Self {
             rule,
             cluster,
@@ -110,44 +112,47 @@ impl Guard {
         let mut admitted = self.admitted.lock().await;
         let staged = store.staged().await?;
         let mut kept = Vec::new();
-        for (at, mut one) in admitted.clone().into_iter().enumerate() {
-            if one.content.is_none() {
-                one.content = store.content(&one.release).await.ok();
+        for (index, mut entry) in admitted.clone().into_iter().enumerate() {
+            if entry.content.is_none() {
+                entry.content = store.content_digest(&entry.release).await.ok();
             }
-            // A store path that is gone without a known digest could come back with any content.
-            if staged.contains(&one.release)
-                || (one.content.is_some() && admitted.len() <= at + MAX_REMEMBERED)
+            // Forget a release that is no longer staged and has no known digest: its Nix store path could be fetched
+            // again with any content.
+            if staged.contains(&entry.release)
+                || (entry.content.is_some() && admitted.len() <= index + MAX_REMEMBERED)
             {
-                kept.push(one);
+                kept.push(entry);
             }
         }
         self.save(&mut admitted, kept)?;
-        Ok(admitted.iter().map(|one| one.release.clone()).filter(|id| staged.contains(id)).collect())
+        Ok(admitted.iter().map(|entry| entry.release.clone()).filter(|id| staged.contains(id)).collect())
     }
 
     /// Succeeds if the release may run with this content.
     pub(crate) async fn admit(&self, release: &ReleaseId, content: String) -> Result<(), Fault> {
         let mut admitted = self.admitted.lock().await;
-        let is_match = |one: &Admitted| {
-            one.release == *release && one.content.as_ref().is_none_or(|known| *known == content)
+        let is_match = |entry: &AdmittedRelease| {
+            entry.release == *release && entry.content.as_ref().is_none_or(|known| *known == content)
         };
         if admitted.iter().any(is_match) {
             return Ok(());
         }
         // If the release was admitted with different content, it must stop counting as staged.
-        let mut kept: Vec<_> = admitted.iter().filter(|one| one.release != *release).cloned().collect();
+        let mut kept: Vec<_> = admitted.iter().filter(|entry| entry.release != *release).cloned().collect();
         self.save(&mut admitted, kept.clone())?;
         let people = self.check(release, &content).await?;
         info!(service = %self.service, %release, content, people = people.join(", "), "the release is signed");
-        kept.push(Admitted { release: release.clone(), content: Some(content), people });
+        kept.push(AdmittedRelease { release: release.clone(), content: Some(content), people });
         self.save(&mut admitted, kept)
     }
 
     /// Returns the signers, if there are enough.
     async fn check(&self, release: &ReleaseId, content: &str) -> Result<Vec<String>, Fault> {
-        let (cluster, service) = (self.cluster.clone(), self.service.clone());
+        let cluster = self.cluster.clone();
+        let service = self.service.clone();
         let statement = Statement { cluster, service, release: release.clone(), content: content.to_owned() };
-        let (mut valid, mut reasons) = (Vec::<Signer>::new(), BTreeSet::new());
+        let mut valid = Vec::<Signer>::new();
+        let mut reasons = BTreeSet::new();
         let mut crash = None;
         for signature in self.signatures(release).iter().take(SIGNATURES_KEPT) {
             if signature.content != content {
@@ -182,10 +187,10 @@ impl Guard {
         if let Some(fault) = crash {
             return Err(fault);
         }
-        let who = if people.is_empty() { String::new() } else { format!(" ({})", people.join(", ")) };
+        let signer_list = if people.is_empty() { String::new() } else { format!(" ({})", people.join(", ")) };
         let reasons: String =
             reasons.iter().map(|why| format!("; a signature does not count: {why}")).collect();
-        let text = format!("{} of {} people signed{who}{reasons}", people.len(), self.rule.people);
+        let text = format!("{} of {} people signed{signer_list}{reasons}", people.len(), self.rule.people);
         Err(Fault::new(FaultKind::Permanent, UNSIGNED, text))
     }
 
@@ -199,7 +204,7 @@ impl Guard {
             .unwrap_or_default()
     }
 
-    fn save(&self, admitted: &mut Vec<Admitted>, new: Vec<Admitted>) -> Result<(), Fault> {
+    fn save(&self, admitted: &mut Vec<AdmittedRelease>, new: Vec<AdmittedRelease>) -> Result<(), Fault> {
         if *admitted != new {
             state_file::write(&self.dir.join(FILE), &new).map_err(|error| {
                 Fault::new(FaultKind::Transient, "record which releases are signed", error)

@@ -54,22 +54,22 @@ pub async fn verify(
     // `ssh-keygen` fails in the same way for a missing file as for an unknown key.
     let list = read_signers(signers)?;
     let signature = TempFile::write(dir, "sig", armored)?;
-    let first = principals(signers, &signature).await?;
-    if first.is_empty() {
+    let first_names = principals(signers, &signature).await?;
+    if first_names.is_empty() {
         return Ok(Err("its key is not among the signers, or has expired"));
     }
     let signer = |names: Vec<String>, fingerprint: String| {
-        let own: Aliases = names.iter().chain(&first).cloned().chain([fingerprint]).collect();
+        let own: Aliases = names.iter().chain(&first_names).cloned().chain([fingerprint]).collect();
         let listed =
             signers::people(signers::lines(&list)).into_iter().filter(|person| !person.is_disjoint(&own));
         let aliases = listed.flatten().chain(own.clone()).collect();
         Signer { names, aliases }
     };
-    if let Some(fingerprint) = verify_as(&first, signers, &signature, statement).await? {
-        return Ok(Ok(signer(first.clone(), fingerprint)));
+    if let Some(fingerprint) = verify_as(&first_names, signers, &signature, statement).await? {
+        return Ok(Ok(signer(first_names.clone(), fingerprint)));
     }
     // `find-principals` stops at the key's first line, even if that line is for another namespace.
-    for line in signers::repeats(&list, &first) {
+    for line in signers::repeats(&list, &first_names) {
         let line = TempFile::write(dir, "signers", &format!("{line}\n"))?;
         let names = principals(&line.0, &signature).await?;
         if let Some(fingerprint) = verify_as(&names, signers, &signature, statement).await? {
@@ -81,8 +81,8 @@ pub async fn verify(
 
 /// The names for the signature's key on the first line that has it and has not expired.
 async fn principals(signers: &Path, signature: &TempFile) -> Result<Vec<String>, Fault> {
-    let found = run(command(&["find-principals"], signers, signature), "").await?.unwrap_or_default();
-    Ok(found.lines().filter(|name| !name.is_empty()).map(str::to_owned).collect())
+    let output = run(command(&["find-principals"], signers, signature), "").await?.unwrap_or_default();
+    Ok(output.lines().filter(|name| !name.is_empty()).map(str::to_owned).collect())
 }
 
 /// Returns the key's fingerprint if the signature is valid for one of the names.
@@ -112,7 +112,7 @@ fn command(arguments: &[&str], signers: &Path, signature: &TempFile) -> Command 
 /// Returns the program's output if it exited with 0.
 async fn run(mut command: Command, input: &str) -> Result<Option<String>, Fault> {
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).kill_on_drop(true);
-    let ran = async {
+    let execution = async {
         let mut child = command.spawn()?;
         if let Some(mut stdin) = child.stdin.take() {
             // `ssh-keygen` may exit before it reads its input.
@@ -120,7 +120,7 @@ async fn run(mut command: Command, input: &str) -> Result<Option<String>, Fault>
         }
         child.wait_with_output().await
     };
-    let output = timeout(TIMEOUT, ran).await.unwrap_or_else(|late| Err(late.into()));
+    let output = timeout(TIMEOUT, execution).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
     let attempted = format!("run {PROGRAM} to check a signature");
     let output = output.map_err(|error| Fault::new(FaultKind::Permanent, &attempted, error))?;
     if let Some(signal) = output.status.signal() {

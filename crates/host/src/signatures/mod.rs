@@ -1,7 +1,7 @@
 //! Keeps a host from running a release that too few people have signed.
 //!
 //! Such a release does not count as staged, so the host machine stops nothing for it, and the fleet does not count it
-//! as failed. Every start of `bin/serve` or `bin/migrate` goes through [`ReleaseStore::begin`], which also refuses it.
+//! as failed. Every start of `bin/serve` or `bin/migrate` goes through [`ReleaseStore::prepare_start`], which also refuses it.
 //!
 //! Only the signatures come from the fleet. The rule, the signers, the cluster's name and the content digest come from this host.
 
@@ -17,49 +17,50 @@ use std::{collections::BTreeSet, path::PathBuf, sync::Arc};
 use model::{Release, ReleaseId};
 use ports::{
     Fault, ReleaseStore,
-    store::{NotARelease, Progress},
+    store::{Progress, ResolveSourceError},
 };
 
 pub use self::{config_check::warnings, guard::Guard};
 
 /// A store that enforces one service's signature rule.
-pub(crate) struct Guarded<R> {
+pub(crate) struct GuardedStore<R> {
     pub(crate) store: Arc<R>,
     /// `None` if the service requires no signatures.
     pub(crate) guard: Option<Guard>,
 }
 
 #[ports::async_trait]
-impl<R: ReleaseStore> ReleaseStore for Guarded<R> {
-    async fn resolve(&self, source: &str) -> Result<Release, NotARelease> {
+impl<R: ReleaseStore> ReleaseStore for GuardedStore<R> {
+    async fn resolve(&self, source: &str) -> Result<Release, ResolveSourceError> {
         self.store.resolve(source).await
     }
 
     async fn stage(&self, release: &Release, progress: &Progress) -> Result<(), Fault> {
         let Some(guard) = &self.guard else { return self.store.stage(release, progress).await };
-        // Check first: staging reads the whole release, which is too costly for every attempt of a wait that may take days.
+        // Check the signatures first. Staging reads the whole release, which is too costly to repeat on every retry
+        // while signatures are missing, possibly for days.
         if self.store.staged().await?.contains(&release.id)
-            && let Ok(content) = self.content(&release.id).await
+            && let Ok(content) = self.content_digest(&release.id).await
         {
             guard.admit(&release.id, content).await?;
         }
         self.store.stage(release, progress).await?;
-        guard.admit(&release.id, self.content(&release.id).await?).await
+        guard.admit(&release.id, self.content_digest(&release.id).await?).await
     }
 
     async fn verify(&self, release: &ReleaseId) -> Result<PathBuf, Fault> {
         self.store.verify(release).await
     }
 
-    async fn content(&self, release: &ReleaseId) -> Result<String, Fault> {
-        self.store.content(release).await
+    async fn content_digest(&self, release: &ReleaseId) -> Result<String, Fault> {
+        self.store.content_digest(release).await
     }
 
-    async fn begin(&self, release: &ReleaseId) -> Result<(), Fault> {
+    async fn prepare_start(&self, release: &ReleaseId) -> Result<(), Fault> {
         if let Some(guard) = &self.guard {
-            guard.admit(release, self.content(release).await?).await?;
+            guard.admit(release, self.content_digest(release).await?).await?;
         }
-        self.store.begin(release).await
+        self.store.prepare_start(release).await
     }
 
     async fn staged(&self) -> Result<BTreeSet<ReleaseId>, Fault> {

@@ -19,7 +19,7 @@ impl Line<'_> {
             .is_some_and(|options| options.to_ascii_lowercase().contains("cert-authority"))
     }
 
-    /// The key in base64, which begins with the length of its type's name.
+    /// The key in base64. It starts with `AAAA`, because its first field is a small 32-bit length.
     fn key(&self) -> Option<&str> {
         self.rest.split_whitespace().find(|word| word.starts_with("AAAA"))
     }
@@ -37,10 +37,11 @@ pub(super) fn lines(text: &str) -> impl Iterator<Item = Line<'_>> {
     })
 }
 
-/// The lines that repeat the key of an earlier line that may have matched `names`. An authority's line has patterns
-/// instead of names, so it always may.
+/// Finds the lines that list one of `names`, and returns the later lines with the same keys. A `cert-authority` line
+/// has patterns instead of names, so it is always treated as a match.
 pub(super) fn repeats<'a>(text: &'a str, names: &[String]) -> Vec<&'a str> {
-    let (mut keys, mut repeats) = (BTreeSet::new(), Vec::new());
+    let mut keys = BTreeSet::new();
+    let mut repeats = Vec::new();
     for line in lines(text) {
         let Some(key) = line.key() else { continue };
         if keys.contains(key) {

@@ -12,7 +12,8 @@ use tokio::sync::watch;
 
 use super::*;
 
-/// A literal, because existing signatures must stay valid.
+/// The statement that is signed. It is a literal, because its format must not change: existing signatures must stay
+/// valid.
 const TEXT: &str = "cluster prod\nservice web\nrelease a\ncontent a\n";
 
 struct Fixture {
@@ -32,7 +33,7 @@ fn release() -> Release {
 }
 
 impl Fixture {
-    /// A host that requires two people. `None` if `ssh-keygen` is not installed.
+    /// A host that requires signatures from two people. `None` if `ssh-keygen` is not installed.
     fn new() -> Option<Self> {
         if Command::new(keygen::PROGRAM).arg("-?").output().is_err() {
             eprintln!("skipped: this machine has no ssh-keygen");
@@ -88,7 +89,7 @@ impl Fixture {
     }
 
     /// A new run of the agent. The store has the release, and the fleet says that it is staged and runs.
-    async fn start(&self, ledger: &Ledger, signatures: Vec<Signature>) -> Guarded<FakeStore> {
+    async fn start(&self, ledger: &Ledger, signatures: Vec<Signature>) -> GuardedStore<FakeStore> {
         let assignment = ServiceAssignment {
             held_by_system: false,
             falls_back: false,
@@ -114,14 +115,14 @@ impl Fixture {
         let store = Arc::new(FakeStore::new(3));
         store.offer(&release());
         store.stage(&release(), &Progress::ignored()).await.unwrap();
-        Guarded { store, guard }
+        GuardedStore { store, guard }
     }
 
     async fn may_run(&self, ledger: &Ledger, signatures: Vec<Signature>) -> Result<(), String> {
         let store = self.start(ledger, signatures).await;
-        let begun = store.begin(&release().id).await.map_err(|fault| Chain(&fault).to_string());
-        assert_eq!(store.staged().await.unwrap().contains(&release().id), begun.is_ok());
-        begun
+        let result = store.prepare_start(&release().id).await.map_err(|fault| Chain(&fault).to_string());
+        assert_eq!(store.staged().await.unwrap().contains(&release().id), result.is_ok());
+        result
     }
 }
 
@@ -131,22 +132,24 @@ async fn only_distinct_signers_of_same_statement_count() {
     let Some(fixture) = Fixture::new() else { return };
     let ledger = Ledger::default();
     let ann = fixture.sign("ann", NAMESPACE, TEXT);
-    let mut all = ["ann", "laptop", "old", "eve"].map(|key| fixture.sign(key, NAMESPACE, TEXT)).to_vec();
-    all.extend(
+    let mut signatures =
+        ["ann", "laptop", "old", "eve"].map(|key| fixture.sign(key, NAMESPACE, TEXT)).to_vec();
+    signatures.extend(
         TEXT.lines().map(|line| fixture.sign("bob", NAMESPACE, &TEXT.replace(line, &format!("{line}2")))),
     );
-    all.extend([fixture.sign("bob", "git", TEXT), Signature { armored: ann.armored[..90].into(), ..ann }]);
-    let refused = fixture.may_run(&ledger, all.clone()).await.unwrap_err();
-    assert!(refused.starts_with("too few signatures: 1 of 2 people signed (ann/anna); "), "{refused}");
-    all.push(fixture.sign("bob", NAMESPACE, TEXT));
-    assert_eq!(fixture.may_run(&ledger, all.clone()).await, Ok(()));
+    signatures
+        .extend([fixture.sign("bob", "git", TEXT), Signature { armored: ann.armored[..90].into(), ..ann }]);
+    let error = fixture.may_run(&ledger, signatures.clone()).await.unwrap_err();
+    assert!(error.starts_with("too few signatures: 1 of 2 people signed (ann/anna); "), "{error}");
+    signatures.push(fixture.sign("bob", NAMESPACE, TEXT));
+    assert_eq!(fixture.may_run(&ledger, signatures.clone()).await, Ok(()));
     fixture.allow(&[]);
     assert_eq!(fixture.may_run(&ledger, Vec::new()).await, Ok(()), "the result is stored");
 
     fixture.allow(&[("ann", "ann"), ("bob", "bob")]);
-    let store = fixture.start(&ledger, all).await;
-    let other = store.guard.as_ref().unwrap().admit(&release().id, "other".into()).await.unwrap_err();
-    assert!(Chain(&other).to_string().contains("it is for other content"), "{other:?}");
+    let store = fixture.start(&ledger, signatures).await;
+    let error = store.guard.as_ref().unwrap().admit(&release().id, "other".into()).await.unwrap_err();
+    assert!(Chain(&error).to_string().contains("it is for other content"), "{error:?}");
     assert!(store.staged().await.unwrap().is_empty());
 }
 
@@ -164,11 +167,11 @@ async fn git_only_entry_does_not_shadow_later_entries() {
         ("eve namespaces=\"file\"", "eve"),
         ("bob cert-authority", "old"),
     ]);
-    let mut all = ["ann", "laptop", "eve"].map(|key| fixture.sign(key, NAMESPACE, TEXT)).to_vec();
-    let refused = fixture.may_run(&Ledger::default(), all.clone()).await.unwrap_err();
-    assert!(refused.starts_with("too few signatures: 1 of 2 people signed (ann); "), "{refused}");
-    all.push(fixture.sign("bob-cert.pub", NAMESPACE, TEXT));
-    assert_eq!(fixture.may_run(&Ledger::default(), all).await, Ok(()));
+    let mut signatures = ["ann", "laptop", "eve"].map(|key| fixture.sign(key, NAMESPACE, TEXT)).to_vec();
+    let error = fixture.may_run(&Ledger::default(), signatures.clone()).await.unwrap_err();
+    assert!(error.starts_with("too few signatures: 1 of 2 people signed (ann); "), "{error}");
+    signatures.push(fixture.sign("bob-cert.pub", NAMESPACE, TEXT));
+    assert_eq!(fixture.may_run(&Ledger::default(), signatures).await, Ok(()));
 }
 
 #[tokio::test]

@@ -43,7 +43,7 @@ impl Order {
     /// Selects the service's configured dependencies from `all` services of this host.
     pub fn new(service: &ServiceName, configured: &Service, all: &ServiceSightings) -> Self {
         let dependencies = all.iter().filter(|(name, _)| configured.after.contains(name));
-        let dependencies = dependencies.map(|(name, seen)| (name.clone(), seen.clone())).collect();
+        let dependencies = dependencies.map(|(name, sighting)| (name.clone(), sighting.clone())).collect();
         Self { service: service.clone(), dependencies, limit: configured.after_limit }
     }
 
@@ -58,11 +58,12 @@ impl Order {
         if self.dependencies.is_empty() || !should_run || self.missing().is_empty() {
             return;
         }
-        if !matches!(timeout(OBSERVE_TIMEOUT, supervisor.observe()).await, Ok(Ok(seen)) if seen.nothing_runs() && seen.of(Side::B).nothing_runs())
+        if !matches!(timeout(OBSERVE_TIMEOUT, supervisor.observe()).await, Ok(Ok(observation)) if observation.nothing_runs() && observation.side(Side::B).nothing_runs())
         {
             return;
         }
-        let (service, limit) = (self.service.clone(), self.limit);
+        let service = self.service.clone();
+        let limit = self.limit;
         let until = Instant::now() + limit;
         info!(%service, "waiting for {} before starting, for at most {} s", self.missing().join(" and "), limit.as_secs());
         loop {
@@ -86,14 +87,19 @@ impl Order {
 
     /// The names of the dependencies that are still awaited.
     fn missing(&self) -> Vec<&str> {
-        let is_missing =
-            |seen: &watch::Receiver<Option<Sighting>>| !seen.borrow().as_ref().is_some_and(is_satisfied);
-        self.dependencies.iter().filter(|(_, seen)| is_missing(seen)).map(|(name, _)| name.as_str()).collect()
+        let is_missing = |sighting: &watch::Receiver<Option<Sighting>>| {
+            !sighting.borrow().as_ref().is_some_and(is_satisfied)
+        };
+        self.dependencies
+            .iter()
+            .filter(|(_, sighting)| is_missing(sighting))
+            .map(|(name, _)| name.as_str())
+            .collect()
     }
 
     /// Waits until the status of any dependency changes.
     async fn any_changed(&mut self) {
-        let changes = self.dependencies.values_mut().map(|seen| Box::pin(seen.changed()));
+        let changes = self.dependencies.values_mut().map(|sighting| Box::pin(sighting.changed()));
         if select_all(changes).await.0.is_err() {
             // The dependency's loop has ended, because the agent is stopping.
             std::future::pending::<()>().await;
@@ -102,11 +108,14 @@ impl Order {
 }
 
 /// Whether a dependency is usable, or need not be waited for.
-fn is_satisfied(seen: &Sighting) -> bool {
-    let healthy = seen.health.probe.as_ref().is_some_and(|probe| probe.passed);
+fn is_satisfied(sighting: &Sighting) -> bool {
+    let healthy = sighting.health.probe.as_ref().is_some_and(|probe| probe.passed);
     // Availability is `Unknown` until the first observation, and then `Out` if there is nothing to run.
-    let runs_nothing = seen.release.is_none() && seen.availability == Availability::Out;
-    healthy || seen.availability == Availability::In || runs_nothing || seen.phase == PhaseKind::Parked
+    let runs_nothing = sighting.release.is_none() && sighting.availability == Availability::Out;
+    healthy
+        || sighting.availability == Availability::In
+        || runs_nothing
+        || sighting.phase == PhaseKind::Parked
 }
 
 #[cfg(test)]

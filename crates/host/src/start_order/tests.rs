@@ -23,7 +23,7 @@ fn sighting(availability: Availability, release: Option<&str>, probe: Option<boo
         release: release.map(|id| id.parse().unwrap()),
         since: Duration::ZERO,
         availability,
-        trouble: None,
+        problem: None,
         obstacle: None,
         obstacle_beside: None,
         waits_for: None,
@@ -60,16 +60,16 @@ fn serving() -> Ledger {
 
 type StatusSender = watch::Sender<Option<Sighting>>;
 
-fn after(dependencies: &[&str], limit: Duration) -> (Order, Vec<StatusSender>) {
-    let (senders, seen): (Vec<_>, Vec<_>) = dependencies.iter().map(|_| watch::channel(None)).unzip();
-    let dependencies = dependencies.iter().map(|other| name(other)).zip(seen).collect();
+fn order_after(dependencies: &[&str], limit: Duration) -> (Order, Vec<StatusSender>) {
+    let (senders, receivers): (Vec<_>, Vec<_>) = dependencies.iter().map(|_| watch::channel(None)).unzip();
+    let dependencies = dependencies.iter().map(|other| name(other)).zip(receivers).collect();
     (Order { service: name("web"), dependencies, limit }, senders)
 }
 
 #[test]
 fn dependency_is_satisfied_when_healthy_or_not_meant_to_run() {
     use Availability::{In, Out, Unknown};
-    for (seen, expected, why) in [
+    for (status, expected, why) in [
         (sighting(In, Some("a"), None), true, "it is in service"),
         (sighting(Out, Some("a"), Some(true)), true, "it is healthy, and on its way into service"),
         (sighting(Out, None, None), true, "the host should run nothing"),
@@ -79,13 +79,13 @@ fn dependency_is_satisfied_when_healthy_or_not_meant_to_run() {
         (sighting(Out, Some("a"), Some(false)), false, "it is unhealthy"),
         (Sighting { phase: PhaseKind::Parked, ..sighting(Out, Some("a"), None) }, true, "maintenance"),
     ] {
-        assert_eq!(is_satisfied(&seen), expected, "{why}");
+        assert_eq!(is_satisfied(&status), expected, "{why}");
     }
 }
 
 #[tokio::test]
 async fn start_waits_for_and_lists_all_dependencies() {
-    let (order, senders) = after(&["cache", "db"], LONG);
+    let (order, senders) = order_after(&["cache", "db"], LONG);
     let notify = Arc::new(Notify::new());
     let (messages, mut received) = watch::channel(String::new());
     let waiting = tokio::spawn({
@@ -110,7 +110,7 @@ async fn start_waits_for_and_lists_all_dependencies() {
 
 #[tokio::test]
 async fn dependency_wait_times_out() {
-    let (order, _senders) = after(&["db"], Duration::from_millis(30));
+    let (order, _senders) = order_after(&["db"], Duration::from_millis(30));
     let ledger = serving();
     let supervisor = FakeSupervisor::new();
     timeout(TIMEOUT, order.wait(&ledger, &supervisor, |_| ())).await.expect("the wait should time out");
@@ -127,11 +127,11 @@ async fn a_running_or_undeployed_service_does_not_wait() {
         (Ledger::default(), FakeSupervisor::new(), "nothing is deployed"),
         (serving(), silent, "its keeper is unresponsive"),
     ] {
-        let (order, _senders) = after(&["db"], LONG);
+        let (order, _senders) = order_after(&["db"], LONG);
         let waited = order.wait(&ledger, &supervisor, |_| ());
         timeout(TIMEOUT, waited).await.unwrap_or_else(|_| panic!("still waiting although {why}"));
     }
-    let (alone, _) = after(&[], LONG);
+    let (alone, _) = order_after(&[], LONG);
     timeout(TIMEOUT, alone.wait(&serving(), &FakeSupervisor::new(), |_| ()))
         .await
         .expect("no dependencies to wait for");

@@ -13,13 +13,13 @@ use crate::{
 };
 
 impl HostStore {
-    /// The exposed ports of an image that this host has, even if it is not staged yet. Blocks.
+    /// The exposed ports of an image that this host has, even if it is not staged yet. Does blocking I/O.
     #[must_use]
     pub fn exposed_ports(&self, release: &ReleaseId) -> BTreeSet<u16> {
         self.image_config(release).map(exposed_ports::of_image).unwrap_or_default()
     }
 
-    /// `None` unless the release is an image that this host has. Blocks.
+    /// The image's configuration. `None` unless the release is an image that this host has. Does blocking I/O.
     #[must_use]
     pub fn image_config(&self, release: &ReleaseId) -> Option<ociimage::Config> {
         match &self.kind {
@@ -28,35 +28,37 @@ impl HostStore {
         }
     }
 
-    /// The service's images, if `release` is an image that they lack.
+    /// The service's [`Images`], if `release` is an image that is not yet unpacked there.
     pub(super) fn to_unpack(&self, release: &ReleaseId) -> Option<Images> {
-        let images = Images::of(&self.state_dir, &self.user.as_ref().filter(|_| release.is_image())?.service);
+        let images =
+            Images::of(&self.state_dir, &self.consumer.as_ref().filter(|_| release.is_image())?.service);
         (!images.root(release).exists()).then_some(images)
     }
 
-    /// Does nothing for any other release.
+    /// Unpacks the release if it is an image that the service lacks.
     pub(super) async fn unpack_image(&self, release: &ReleaseId) -> Result<(), Fault> {
         let (Some(images), Kind::Directory(store)) = (self.to_unpack(release), &self.kind) else {
             return Ok(());
         };
         // This repairs the layers, if they need it.
         store.verify(release).await?;
-        self.begin(release).await?;
-        let pushed = self.services_with(release);
-        let (release, store) = (release.clone(), store.directories().clone());
-        let unpacked = spawn_blocking(move || images.unpack(&release, &pushed, &store)).await;
-        unpacked.map_err(|ended| Fault::new(FaultKind::Transient, "unpack the image", ended))?
+        self.prepare_start(release).await?;
+        let services = self.services_with(release);
+        let release = release.clone();
+        let store = store.directories().clone();
+        let unpacked = spawn_blocking(move || images.unpack(&release, &services, &store)).await;
+        unpacked.map_err(|error| Fault::new(FaultKind::Transient, "unpack the image", error))?
     }
 
     /// This service, and the others that are to stage the release on this host.
     fn services_with(&self, release: &ReleaseId) -> Vec<ServiceName> {
-        let Some(user) = &self.user else { return Vec::new() };
-        let assignment = user.assignments.borrow();
+        let Some(consumer) = &self.consumer else { return Vec::new() };
+        let assignment = consumer.assignments.borrow();
         let staging = assignment
             .services
             .iter()
             .filter(|(_, assigned)| assigned.stage.iter().any(|it| it.id == *release));
-        staging.map(|(name, _)| name).chain([&user.service]).cloned().collect()
+        staging.map(|(name, _)| name).chain([&consumer.service]).cloned().collect()
     }
 
     pub(super) async fn collect_images(&self, keep: BTreeSet<ReleaseId>) -> Result<(), Fault> {
@@ -66,7 +68,7 @@ impl HostStore {
             images::collect(&state, &keep)
         })
         .await
-        .unwrap_or_else(|ended| Err(ended.into()));
+        .unwrap_or_else(|error| Err(error.into()));
         collected.map_err(|error| Fault::new(FaultKind::Transient, "remove unused images", error))
     }
 }

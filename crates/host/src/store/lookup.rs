@@ -1,10 +1,10 @@
-//! Resolves the release that a channel names. The leader does this, even if its own host takes no system releases.
+//! Resolves the release that a channel names. The leader does this, even if its own host accepts no system releases.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use dirstore::Archives;
 use model::{Release, ServiceName};
-use ports::{Fault, Origin, ReleaseStore, store::NotARelease};
+use ports::{Fault, Origin, ReleaseStore, store::ResolveSourceError};
 use tokio::sync::OnceCell;
 
 use super::HostStore;
@@ -30,7 +30,7 @@ impl Lookup {
 }
 
 impl HostStore {
-    /// Resolves a source for any service. Returns `None` if an archive is still being fetched after `patience`.
+    /// Resolves a source for any service. Returns `None` if an archive is still being fetched after `max_wait`.
     ///
     /// # Errors
     /// As [`ReleaseStore::resolve`].
@@ -38,15 +38,15 @@ impl HostStore {
         &self,
         service: &ServiceName,
         source: &str,
-        patience: Duration,
-    ) -> Result<Option<Release>, NotARelease> {
+        max_wait: Duration,
+    ) -> Result<Option<Release>, ResolveSourceError> {
         let store: &dyn ReleaseStore = match (self.of(service), nixstore::system_release(source)) {
             (Ok(store), _) => store,
             // This host may not have Nix. The store path is validated by the hosts that stage it.
             (Err(_), Some(release)) => return Ok(Some(release)),
             (Err(_), None) => self.lookup.store().await?,
         };
-        match store.prepare(source, patience).await? {
+        match store.prepare(source, max_wait).await? {
             Some(_) => Ok(None),
             None => store.resolve(source).await.map(Some),
         }

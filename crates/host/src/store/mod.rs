@@ -18,7 +18,7 @@ use model::{Release, ReleaseId, ServiceName, StageProgress, fleet::Assignment, h
 use ports::{
     Fault, FaultKind, Origin, Parcels, ReleaseStore,
     parcels::PeerSource,
-    store::{NotARelease, Progress, Target},
+    store::{Progress, ResolveSourceError, Target},
 };
 use supervisor::account;
 use tokio::sync::watch;
@@ -36,7 +36,7 @@ const LOOKUPS_DIR: &str = "system-lookups";
 pub struct HostStore {
     kind: Kind,
     state_dir: PathBuf,
-    user: Option<User>,
+    consumer: Option<Consumer>,
     /// The store of system releases, if this is the services' store on a host with `[system]`.
     system: Option<Arc<Self>>,
     lookup: Arc<Lookup>,
@@ -52,7 +52,7 @@ enum Kind {
 
 /// The service that uses the store, with its account and this host's assignment.
 #[derive(Clone)]
-struct User {
+struct Consumer {
     service: ServiceName,
     assignments: watch::Receiver<Arc<Assignment>>,
     peers: Option<Arc<dyn PeerSource>>,
@@ -60,23 +60,23 @@ struct User {
     group: Option<String>,
     sources: Vec<String>,
     /// The releases that the service has run, or staged from one of its sources. The rest belong to other services.
-    own: Arc<Mutex<BTreeSet<ReleaseId>>>,
+    own_releases: Arc<Mutex<BTreeSet<ReleaseId>>>,
 }
 
-impl User {
-    fn own(&self) -> MutexGuard<'_, BTreeSet<ReleaseId>> {
-        self.own.lock().unwrap_or_else(PoisonError::into_inner)
+impl Consumer {
+    fn own_releases(&self) -> MutexGuard<'_, BTreeSet<ReleaseId>> {
+        self.own_releases.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Rechecks the source, because the agent that accepted the push might not know this service's allowed sources.
     fn admit(&self, release: &Release) -> Result<(), Fault> {
-        let mut own = self.own();
-        match sources::outside(&self.sources, &self.service, &release.source) {
-            Some(why) if !own.contains(&release.id) => {
+        let mut own_releases = self.own_releases();
+        match sources::rejection_reason(&self.sources, &self.service, &release.source) {
+            Some(why) if !own_releases.contains(&release.id) => {
                 Err(Fault::new(FaultKind::Permanent, format!("stage {}", release.source), why))
             }
             _ => {
-                own.extend((!self.sources.is_empty()).then(|| release.id.clone()));
+                own_releases.extend((!self.sources.is_empty()).then(|| release.id.clone()));
                 Ok(())
             }
         }
@@ -84,13 +84,14 @@ impl User {
 
     /// The service's uid, or `None` for the agent's own. Looked up each time, because the user may be created while the agent runs.
     async fn uid(&self) -> Result<Option<u32>, Fault> {
-        let (user, group) = (self.user.clone(), self.group.clone());
+        let user = self.user.clone();
+        let group = self.group.clone();
         let attempted = "find the service's account";
-        let found = tokio::task::spawn_blocking(move || account::resolve(user.as_deref(), group.as_deref()));
-        match found.await {
+        let lookup = tokio::task::spawn_blocking(move || account::resolve(user.as_deref(), group.as_deref()));
+        match lookup.await {
             Ok(Ok(login)) => Ok(login.map(|login| login.account.uid)),
             Ok(Err(error)) => Err(Fault::new(FaultKind::Permanent, attempted, error)),
-            Err(ended) => Err(Fault::new(FaultKind::Transient, attempted, ended)),
+            Err(error) => Err(Fault::new(FaultKind::Transient, attempted, error)),
         }
     }
 }
@@ -123,7 +124,7 @@ impl HostStore {
             Ok::<_, Fault>(Self {
                 kind,
                 state_dir: state_dir.clone(),
-                user: None,
+                consumer: None,
                 system: None,
                 lookup: lookup.clone(),
             })
@@ -158,10 +159,11 @@ impl HostStore {
         let with_nix = self.system.as_deref().into_iter().chain([self]).find(|store| store.nix().is_some());
         let no_nix =
             || Fault::new(FaultKind::Permanent, format!("read {release}"), "this host takes no store paths");
-        with_nix.ok_or_else(no_nix)?.content(release).await
+        with_nix.ok_or_else(no_nix)?.content_digest(release).await
     }
 
-    /// The system `name` in an index, if this host has the index.
+    /// Looks up the system `name` in an index, a release that lists several systems. `None` if this host lacks the
+    /// index, or the index lacks the name.
     #[must_use]
     pub fn member(&self, index: &ReleaseId, name: &str) -> Option<Release> {
         nixstore::system_release(&self.nix()?.index(index).ok()??.systems.get(name)?.path)
@@ -185,7 +187,7 @@ impl HostStore {
         if let Kind::Nix(store) = &self.kind { Some(store) } else { None }
     }
 
-    fn port(&self) -> &dyn ReleaseStore {
+    fn backend(&self) -> &dyn ReleaseStore {
         match &self.kind {
             Kind::Directory(store) => store,
             Kind::Nix(store) => store,
@@ -211,28 +213,31 @@ impl HostStore {
         assignments: watch::Receiver<Arc<Assignment>>,
         peers: Option<Arc<dyn PeerSource>>,
     ) -> Arc<Self> {
-        let (user, group) = (configured.programs.user.clone(), configured.programs.group.clone());
-        // A grant can change the service's settings, which replaces this view before the ledger has the release.
+        let user = configured.programs.user.clone();
+        let group = configured.programs.group.clone();
+        // Count the granted release as the service's own. A grant can change the service's settings, and this view is
+        // then rebuilt before the ledger lists the release.
         let granted =
             assignments.borrow().services.get(service).and_then(|it| it.change.as_ref()?.to.clone());
-        let granted =
-            granted.filter(|it| sources::outside(&configured.sources, service, &it.source).is_none());
-        let own = Arc::new(Mutex::new(ledger.ran().cloned().chain(granted.map(|it| it.id)).collect()));
-        let user = User {
+        let granted = granted
+            .filter(|it| sources::rejection_reason(&configured.sources, service, &it.source).is_none());
+        let own_releases =
+            Arc::new(Mutex::new(ledger.release_history().cloned().chain(granted.map(|it| it.id)).collect()));
+        let consumer = Consumer {
             service: service.clone(),
             assignments,
             peers,
             user,
             group,
             sources: configured.sources.clone(),
-            own,
+            own_releases,
         };
-        let is_read_only = user.user.as_deref().is_some_and(|name| !["root", "0"].contains(&name));
+        let is_read_only = consumer.user.as_deref().is_some_and(|name| !["root", "0"].contains(&name));
         let kind = match &self.kind {
             Kind::Directory(store) => Kind::Directory(store.used_by(service, is_read_only)),
             nix @ Kind::Nix(_) => nix.clone(),
         };
-        Arc::new(Self { kind, user: Some(user), ..self.clone() })
+        Arc::new(Self { kind, consumer: Some(consumer), ..self.clone() })
     }
 }
 
@@ -244,68 +249,72 @@ fn options(settings: &NixStore, target: Target, dir: &Path) -> nixstore::Options
         trusted_public_keys: settings.trusted_public_keys.clone(),
         nix_bin: settings.nix_bin.clone(),
         target,
-        ..nixstore::Options::of(dir)
+        ..nixstore::Options::in_folder(dir)
     }
 }
 
 #[ports::async_trait]
 impl ReleaseStore for HostStore {
-    async fn resolve(&self, source: &str) -> Result<Release, NotARelease> {
-        self.port().resolve(source).await
+    async fn resolve(&self, source: &str) -> Result<Release, ResolveSourceError> {
+        self.backend().resolve(source).await
     }
 
-    async fn prepare(&self, source: &str, patience: Duration) -> Result<Option<StageProgress>, NotARelease> {
-        self.port().prepare(source, patience).await
+    async fn prepare(
+        &self,
+        source: &str,
+        max_wait: Duration,
+    ) -> Result<Option<StageProgress>, ResolveSourceError> {
+        self.backend().prepare(source, max_wait).await
     }
 
     async fn stage(&self, release: &Release, progress: &Progress) -> Result<(), Fault> {
-        self.user.as_ref().map_or(Ok(()), |user| user.admit(release))?;
-        match &self.user {
-            Some(User { peers: Some(peers), service, .. }) => {
-                peers::stage(self.port(), &**peers, service, release, progress).await?;
+        self.consumer.as_ref().map_or(Ok(()), |consumer| consumer.admit(release))?;
+        match &self.consumer {
+            Some(Consumer { peers: Some(peers), service, .. }) => {
+                peers::stage(self.backend(), &**peers, service, release, progress).await?;
             }
-            _ => self.port().stage(release, progress).await?,
+            _ => self.backend().stage(release, progress).await?,
         }
         let Kind::Directory(store) = &self.kind else { return Ok(()) };
         store.directories().check_migrates(release)?;
         if release.id.is_image() {
             return self.unpack_image(&release.id).await;
         }
-        let Some(user) = &self.user else { return Ok(()) };
-        match user.uid().await {
-            Ok(uid) => store.directories().grant_access(&release.id, &user.service, uid).await,
+        let Some(consumer) = &self.consumer else { return Ok(()) };
+        match consumer.uid().await {
+            Ok(uid) => store.directories().grant_access(&release.id, &consumer.service, uid).await,
             // The start looks up the account again, and reports the error.
             Err(_) => Ok(()),
         }
     }
 
     async fn verify(&self, release: &ReleaseId) -> Result<PathBuf, Fault> {
-        let root = self.port().verify(release).await?;
+        let root = self.backend().verify(release).await?;
         self.unpack_image(release).await.map(|()| root)
     }
 
-    async fn content(&self, release: &ReleaseId) -> Result<String, Fault> {
+    async fn content_digest(&self, release: &ReleaseId) -> Result<String, Fault> {
         match &self.kind {
-            Kind::Directory(store) => store.content(release).await,
+            Kind::Directory(store) => store.content_digest(release).await,
             Kind::Nix(store) => Ok(dirstore::digest(store.hashes(release).await?.as_bytes())),
         }
     }
 
-    async fn begin(&self, release: &ReleaseId) -> Result<(), Fault> {
-        match (&self.kind, &self.user) {
-            (Kind::Directory(store), Some(user)) => {
-                let uid = if release.is_image() { None } else { user.uid().await? };
-                store.directories().begin(release, &user.service, uid).await
+    async fn prepare_start(&self, release: &ReleaseId) -> Result<(), Fault> {
+        match (&self.kind, &self.consumer) {
+            (Kind::Directory(store), Some(consumer)) => {
+                let uid = if release.is_image() { None } else { consumer.uid().await? };
+                store.directories().prepare_start(release, &consumer.service, uid).await
             }
             _ => Ok(()),
         }
     }
 
     async fn staged(&self) -> Result<BTreeSet<ReleaseId>, Fault> {
-        let mut staged = self.port().staged().await?;
+        let mut staged = self.backend().staged().await?;
         staged.retain(|release| self.to_unpack(release).is_none());
-        Ok(match self.user.as_ref().filter(|user| !user.sources.is_empty()) {
-            Some(user) => &staged & &user.own(),
+        Ok(match self.consumer.as_ref().filter(|consumer| !consumer.sources.is_empty()) {
+            Some(consumer) => &staged & &consumer.own_releases(),
             None => staged,
         })
     }
@@ -315,10 +324,11 @@ impl ReleaseStore for HostStore {
         let in_use = crate::runs::releases_in_use(&self.state_dir)
             .map_err(|error| Fault::new(FaultKind::Transient, "list the running commands", error))?;
         let keep = &(keep | &in_use);
-        let completed = self.user.as_ref().map(|user| user.assignments.borrow().completed.clone());
+        let completed =
+            self.consumer.as_ref().map(|consumer| consumer.assignments.borrow().completed.clone());
         let mut removed = Vec::new();
         for keep in [&(keep | &completed.unwrap_or_default()), keep] {
-            removed.extend(self.port().collect(keep).await?);
+            removed.extend(self.backend().collect(keep).await?);
         }
         self.collect_images(keep.clone()).await.map(|()| removed)
     }

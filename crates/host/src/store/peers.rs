@@ -13,7 +13,7 @@ pub(super) async fn stage(
     release: &Release,
     progress: &Progress,
 ) -> Result<(), Fault> {
-    let prefers_peers = release.is_uploaded() || Archive::is_named(&release.source);
+    let prefers_peers = release.is_uploaded() || Archive::is_url(&release.source);
     let mut source_error = None;
     if !prefers_peers || store.staged().await?.contains(&release.id) {
         let Err(error) = store.stage(release, progress).await else { return Ok(()) };

@@ -5,7 +5,7 @@ use std::path::{Component, Path, PathBuf};
 
 use config::Settings;
 use model::{ReleaseId, ServiceName};
-use ports::{channel::is_below, store::NotARelease};
+use ports::{channel::is_below, store::ResolveSourceError};
 
 /// Checks a source before it is read. If `is_limited`, the caller has no rights for other services, and may not name
 /// their staged releases.
@@ -14,9 +14,9 @@ pub fn check(
     service: &ServiceName,
     source: &str,
     is_limited: bool,
-) -> Result<(), NotARelease> {
+) -> Result<(), ResolveSourceError> {
     let refused = |problem: String, next: String| {
-        Err(NotARelease::Invalid { source_name: source.to_owned(), problem, next })
+        Err(ResolveSourceError::Invalid { source_name: source.to_owned(), problem, next })
     };
     if is_limited
         && source.starts_with('/')
@@ -32,7 +32,7 @@ pub fn check(
         return refused(problem, "push a release of this service".into());
     }
     let allowed = settings.release_rules(service).map_or(&[][..], |rules| rules.sources);
-    match outside(allowed, service, source) {
+    match rejection_reason(allowed, service, source) {
         Some(problem) => refused(
             problem,
             format!("push from there, or add the location or \"upload\" to {} on the hosts", key(service)),
@@ -48,7 +48,7 @@ pub fn key(service: &ServiceName) -> String {
 }
 
 /// Why a source is not allowed, if it is not.
-pub(crate) fn outside(allowed: &[String], service: &ServiceName, source: &str) -> Option<String> {
+pub(crate) fn rejection_reason(allowed: &[String], service: &ServiceName, source: &str) -> Option<String> {
     let contains = |prefix: &String| {
         if prefix == config::UPLOAD_SOURCE {
             return ReleaseId::from_upload_source(source).is_some();
@@ -66,7 +66,8 @@ pub(crate) fn outside(allowed: &[String], service: &ServiceName, source: &str) -
 /// Resolves symlinks in the part of the path that exists.
 fn resolve_links(path: impl AsRef<Path>) -> PathBuf {
     let path = path.as_ref();
-    let resolved = |above: &Path| Some(above.canonicalize().ok()?.join(path.strip_prefix(above).ok()?));
+    let resolved =
+        |ancestor: &Path| Some(ancestor.canonicalize().ok()?.join(path.strip_prefix(ancestor).ok()?));
     path.ancestors().filter(|_| path.is_absolute()).find_map(resolved).unwrap_or_else(|| path.to_owned())
 }
 
@@ -81,7 +82,7 @@ mod tests {
         ["api/1", "api2", "web"].into_iter().for_each(|path| std::fs::create_dir_all(at(path)).unwrap());
         std::os::unix::fs::symlink(at("web"), at("api/link")).unwrap();
         let is_allowed = |source: &str| {
-            outside(&[at("api"), "s3://b/api".into()], &"api".parse().unwrap(), source).is_none()
+            rejection_reason(&[at("api"), "s3://b/api".into()], &"api".parse().unwrap(), source).is_none()
         };
         assert!([at("api/1"), at("api/gone"), "s3://b/api/1.tar.zst".into()].iter().all(|it| is_allowed(it)));
         for source in

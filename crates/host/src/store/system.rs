@@ -12,15 +12,15 @@ use nixstore::Index;
 use ports::{Fault, FaultKind, ReleaseStore as _, fault::Chain, parcels::PeerSource, store::Progress};
 use tokio::sync::watch;
 
-use super::{HostStore, SYSTEM_DIR, User};
+use super::{Consumer, HostStore, SYSTEM_DIR};
 use crate::{signatures::Guard, state_file::FileError};
 
 /// Stages this host's systems, under the rules for sources and signatures. A *system* is a store path, or the id of a script release.
 pub struct SystemStore {
     store: HostStore,
-    user: User,
+    consumer: Consumer,
     guard: Option<Guard>,
-    /// This host's name in an index.
+    /// The name under which an index, a release that lists several systems, lists this host's system.
     name: String,
     /// The directory that has each release under its id.
     releases: PathBuf,
@@ -43,21 +43,24 @@ impl SystemStore {
     ) -> Result<Self, FileError> {
         let (store, system) =
             store.system.as_deref().zip(settings.system.as_ref()).expect("the host has [system]");
-        let (service, dir) = (ServiceName::system(), store.state_dir.join(SYSTEM_DIR));
+        let service = ServiceName::system();
+        let dir = store.state_dir.join(SYSTEM_DIR);
         // The release on trial may bring stricter signature rules, but it has already passed those of the old system.
         let on_trial = ledger.change.iter().flat_map(|change| &change.to);
         let earlier = ledger.history.iter().filter_map(|(release, _)| release.clone());
         let ran: BTreeSet<ReleaseId> =
             on_trial.chain(&ledger.current).map(|release| release.id.clone()).chain(earlier).collect();
         let guard = Guard::with_history(settings, &service, &dir, ran.clone(), assignments.clone())?;
-        let (sources, own) = (system.sources.clone(), Arc::new(Mutex::new(ran)));
-        let user = User { service, assignments, peers, user: None, group: None, sources, own };
+        let sources = system.sources.clone();
+        let own_releases = Arc::new(Mutex::new(ran));
+        let consumer =
+            Consumer { service, assignments, peers, user: None, group: None, sources, own_releases };
         let releases = match &system.store {
             config::Store::Nix(nix) => nix.store_dir.clone(),
             config::Store::Directory { .. } => dir.join("releases"),
         };
-        let store = HostStore { user: Some(user.clone()), ..store.clone() };
-        Ok(Self { store, user, guard, name: system.name.clone(), releases })
+        let store = HostStore { consumer: Some(consumer.clone()), ..store.clone() };
+        Ok(Self { store, consumer, guard, name: system.name.clone(), releases })
     }
 
     /// Fetches and pins a release. Returns this host's system, or `None` if an index does not name the host. Does not read the files of
@@ -67,12 +70,12 @@ impl SystemStore {
     /// The release cannot be fetched, its source is not allowed, or it lacks signatures.
     pub async fn stage(&self, release: &Release, progress: &Progress) -> Result<Option<String>, Fault> {
         let id = &release.id;
-        self.user.admit(release)?;
+        self.consumer.admit(release)?;
         if let Some(guard) = &self.guard {
             // Records the content of releases that ran before signatures were required, before other content can be fetched.
             guard.admitted(&self.store).await?;
         }
-        let is_index = Index::is_named(id);
+        let is_index = Index::is_index(id);
         // An index is small, and decides which system is trusted, so it is always verified.
         if !self.is_staged(id).await? || (is_index && self.store.verify(id).await.is_err()) {
             self.store.stage(release, progress).await?;
@@ -102,7 +105,7 @@ impl SystemStore {
             self.check_digest(&member, &digest).await?;
         }
         self.check_signatures(&release.id).await?;
-        self.store.begin(&release.id).await
+        self.store.prepare_start(&release.id).await
     }
 
     /// The directory of a system.
@@ -121,8 +124,8 @@ impl SystemStore {
         store.pin(systems).await
     }
 
-    /// Removes old releases, except for these, and for the members of the indexes that stay. Store paths that were never staged must
-    /// be [pinned](Self::pin).
+    /// Removes old releases, except `releases`, `systems` and the members of the remaining indexes. To keep a store
+    /// path that was never staged, [pin](Self::pin) it.
     ///
     /// # Errors
     /// The store cannot be read or changed.
@@ -137,7 +140,7 @@ impl SystemStore {
     }
 
     async fn is_staged(&self, release: &ReleaseId) -> Result<bool, Fault> {
-        Ok(self.store.port().staged().await?.contains(release))
+        Ok(self.store.backend().staged().await?.contains(release))
     }
 
     /// This host's system in an index, with its digest.
@@ -153,17 +156,17 @@ impl SystemStore {
         if self.is_staged(&member.id).await? {
             return Ok(());
         }
-        let Err(from_caches) = self.store.port().stage(member, progress).await else { return Ok(()) };
-        let Some(peers) = &self.user.peers else { return Err(from_caches) };
-        peers.fetch(&self.user.service, member, progress).await.map_err(|from_peers| {
+        let Err(from_caches) = self.store.backend().stage(member, progress).await else { return Ok(()) };
+        let Some(peers) = &self.consumer.peers else { return Err(from_caches) };
+        peers.fetch(&self.consumer.service, member, progress).await.map_err(|from_peers| {
             let why = format!("{}; {}", Chain(&from_caches), Chain(&from_peers));
             Fault::new(FaultKind::Transient, format!("get the system {}", self.name), why)
         })?;
-        self.store.port().stage(member, progress).await
+        self.store.backend().stage(member, progress).await
     }
 
     async fn check_digest(&self, member: &Release, expected: &str) -> Result<(), Fault> {
-        let found = self.store.content(&member.id).await?;
+        let found = self.store.content_digest(&member.id).await?;
         if found == expected {
             return Ok(());
         }
@@ -176,6 +179,6 @@ impl SystemStore {
 
     async fn check_signatures(&self, release: &ReleaseId) -> Result<(), Fault> {
         let Some(guard) = &self.guard else { return Ok(()) };
-        guard.admit(release, self.store.content(release).await?).await
+        guard.admit(release, self.store.content_digest(release).await?).await
     }
 }

@@ -58,7 +58,7 @@ impl Description {
     }
 
     /// Runs `agent` on the configuration in `dir`.
-    pub(super) async fn ask(agent: &Path, dir: &Path) -> Result<Self, String> {
+    pub(super) async fn query(agent: &Path, dir: &Path) -> Result<Self, String> {
         let arguments = ["check".as_ref(), "--describe".as_ref(), "--config".as_ref(), dir.as_os_str()];
         let output = program::run("its `deployinatord check`", agent, &arguments).await;
         let output =
@@ -143,8 +143,8 @@ pub(super) fn link_configuration(dir: &Path, current: &Path, old: &Path, new: &P
 mod tests {
     use super::*;
 
-    fn described(more: &str) -> Description {
-        let files = [config::EXAMPLE, "system.kind = \"nixos\"", more]
+    fn described(extra: &str) -> Description {
+        let files = [config::EXAMPLE, "system.kind = \"nixos\"", extra]
             .map(|text| ("file".to_owned(), text.to_owned()));
         Description::of(&config::parse("test", &files).unwrap())
     }

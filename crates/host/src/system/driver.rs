@@ -17,7 +17,7 @@ use supervisor::guard;
 use tokio::{sync::watch, task::JoinSet, time::sleep};
 use tracing::{info, warn};
 
-use super::{LEDGER_FILE, SystemDeps, staging::Staged};
+use super::{LEDGER_FILE, SystemDeps, staging::StagingState};
 use crate::{clock, own_program, state_file};
 
 /// How often the guard's record is read during a trial.
@@ -26,7 +26,7 @@ const TRIAL_POLL: Duration = Duration::from_millis(50);
 const IDLE_POLL: Duration = Duration::from_secs(1);
 
 /// The result of an effect.
-enum Finished {
+enum EffectResult {
     Prepared(Fence, Result<Option<Plan>, String>),
     Witnessed(Fence, u32, Result<(), String>),
     Reported(Answer),
@@ -37,8 +37,8 @@ struct Driver {
     machine: Machine,
     boot: String,
     ledger: watch::Sender<Ledger>,
-    staged: watch::Receiver<Staged>,
-    running: JoinSet<Finished>,
+    staged: watch::Receiver<StagingState>,
+    running: JoinSet<EffectResult>,
 }
 
 /// Runs the machine until the future is dropped.
@@ -48,8 +48,9 @@ struct Driver {
 pub async fn run(deps: SystemDeps, ledger: Ledger) -> io::Result<()> {
     std::fs::create_dir_all(deps.dir())?;
     let machine = Machine::new(deps.system.kind, supported_level(), ledger.clone());
-    let (deps, (ledger, ledgers), (stage, staged)) =
-        (Arc::new(deps), watch::channel(ledger), watch::channel(Staged::default()));
+    let deps = Arc::new(deps);
+    let (ledger, ledgers) = watch::channel(ledger);
+    let (stage, staged) = watch::channel(StagingState::default());
     let driver = Driver {
         deps: deps.clone(),
         machine,
@@ -66,8 +67,8 @@ pub async fn run(deps: SystemDeps, ledger: Ledger) -> io::Result<()> {
 
 impl Driver {
     async fn run(mut self) -> io::Result<()> {
-        let (mut assignments, mut statuses) =
-            (self.deps.assignments.clone(), self.deps.suspensions.statuses.subscribe());
+        let mut assignments = self.deps.assignments.clone();
+        let mut statuses = self.deps.suspensions.statuses.subscribe();
         loop {
             for effect in self.step()? {
                 self.perform(effect)?;
@@ -83,15 +84,17 @@ impl Driver {
     }
 
     fn step(&mut self) -> io::Result<Vec<Effect>> {
-        let (deps, dir) = (&*self.deps, self.deps.dir());
+        let deps = &*self.deps;
+        let dir = self.deps.dir();
         let is_changing = self.machine.ledger().change.is_some();
         // The order of these reads matters: the guard sets the boot default, then records the trial's result, then exits.
         let guard_runs = is_changing && guard::is_running(&dir);
         let trial = if is_changing { guard::read_trial(&dir)? } else { None };
         let running = (deps.system.kind == Kind::Nixos).then(guard::nixos::running).flatten();
         let installed = running.filter(|running| guard::nixos::boot_default().as_ref() == Some(running));
-        let (assignment, after, staged) =
-            (deps.assignments.borrow().clone(), deps.agent.services(), self.staged.borrow().clone());
+        let assignment = deps.assignments.borrow().clone();
+        let dependencies = deps.agent.services();
+        let staged = self.staged.borrow().clone();
         let statuses = deps.suspensions.statuses.borrow().clone();
         let facts = Facts {
             now: clock::now(),
@@ -102,16 +105,19 @@ impl Driver {
             installed: installed.as_deref(),
             trial: trial.as_ref(),
             guard_runs,
-            services: &after
+            services: &dependencies
                 .keys()
                 .map(|name| (name.clone(), statuses.get(name).cloned().unwrap_or_default()))
                 .collect(),
-            after: &after,
+            after: &dependencies,
             verdicts: &staged.verdicts,
         };
         let effects = self.machine.step(&facts);
         deps.suspensions.request(
-            after.keys().filter_map(|name| Some((name.clone(), self.machine.suspension(name)?))).collect(),
+            dependencies
+                .keys()
+                .filter_map(|name| Some((name.clone(), self.machine.suspension(name)?)))
+                .collect(),
         );
         let mut sighting = self.machine.sighting(&facts);
         sighting.staging_progress = staged.progress.of(staged.in_progress.as_ref());
@@ -124,7 +130,8 @@ impl Driver {
     }
 
     fn perform(&mut self, effect: Effect) -> io::Result<()> {
-        let (deps, dir) = (self.deps.clone(), self.deps.dir());
+        let deps = self.deps.clone();
+        let dir = self.deps.dir();
         match effect {
             Effect::Persist(ledger) => {
                 state_file::write(&dir.join(LEDGER_FILE), &ledger).map_err(io::Error::other)?;
@@ -145,14 +152,14 @@ impl Driver {
             Effect::Prepare(fence, goal) => {
                 let ledger = self.machine.ledger().clone();
                 self.running
-                    .spawn(async move { Finished::Prepared(fence, deps.prepare(goal, &ledger).await) });
+                    .spawn(async move { EffectResult::Prepared(fence, deps.prepare(goal, &ledger).await) });
             }
             Effect::Witness(fence, step) => {
-                self.running.spawn(async move { Finished::Witnessed(fence, step, deps.confirm().await) });
+                self.running.spawn(async move { EffectResult::Witnessed(fence, step, deps.confirm().await) });
             }
             Effect::Report(report) => {
                 self.running.spawn(async move {
-                    Finished::Reported(
+                    EffectResult::Reported(
                         deps.reporter.report(ServiceName::system(), Report::System(report)).await,
                     )
                 });
@@ -161,17 +168,17 @@ impl Driver {
         Ok(())
     }
 
-    fn finish(&mut self, finished: Finished) {
+    fn finish(&mut self, finished: EffectResult) {
         match finished {
-            Finished::Prepared(fence, result) => self.machine.prepared(fence, result),
-            Finished::Witnessed(fence, step, result) => {
-                self.machine.witnessed(fence, step, result, clock::now());
+            EffectResult::Prepared(fence, result) => self.machine.on_prepared(fence, result),
+            EffectResult::Witnessed(fence, step, result) => {
+                self.machine.on_witness_result(fence, step, result, clock::now());
             }
-            Finished::Reported(answer) => {
+            EffectResult::Reported(answer) => {
                 if let Answer::Refused(why) = &answer {
                     info!(why, "the fleet refused a report about the system");
                 }
-                self.machine.answered(answer == Answer::Accepted);
+                self.machine.on_report_answered(answer == Answer::Accepted);
             }
         }
     }

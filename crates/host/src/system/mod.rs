@@ -50,12 +50,12 @@ mod logins {
     use config::SshLogin;
     use serde::{Deserialize, Deserializer, Serializer};
 
-    pub(super) fn serialize<S: Serializer>(logins: &[SshLogin], to: S) -> Result<S::Ok, S::Error> {
-        to.collect_seq(logins.iter().map(|login| (&login.user, &login.key)))
+    pub(super) fn serialize<S: Serializer>(logins: &[SshLogin], serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(logins.iter().map(|login| (&login.user, &login.key)))
     }
 
-    pub(super) fn deserialize<'d, D: Deserializer<'d>>(from: D) -> Result<Vec<SshLogin>, D::Error> {
-        Ok(Vec::deserialize(from)?.into_iter().map(|(user, key)| SshLogin { user, key }).collect())
+    pub(super) fn deserialize<'d, D: Deserializer<'d>>(deserializer: D) -> Result<Vec<SshLogin>, D::Error> {
+        Ok(Vec::deserialize(deserializer)?.into_iter().map(|(user, key)| SshLogin { user, key }).collect())
     }
 }
 

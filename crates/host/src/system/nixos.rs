@@ -1,4 +1,4 @@
-//! Reads NixOS systems: whether one fits this host, and whether it needs a reboot. Runs none of their programs.
+//! Inspects a NixOS system's files to see whether it fits this host and needs a reboot. Runs none of its programs.
 
 use std::{
     collections::BTreeMap,
@@ -48,7 +48,8 @@ pub(super) fn check_files(name: &str, old: &Path, new: &Path) -> Result<Manifest
             "it is the system {other}, but this host takes {name}; combine several with `deployinator system pack NAME=PATH`"
         ));
     }
-    let (ours, theirs) = (read(old, "system"), read(new, "system"));
+    let ours = read(old, "system");
+    let theirs = read(new, "system");
     if ours != theirs {
         return Err(format!("it is built for {theirs}, but this host is {ours}"));
     }
@@ -73,7 +74,9 @@ pub(super) fn check_boot_space(boot: &Path, old: &Path, new: &Path) -> Result<()
     let needed: u64 = changed.filter_map(|file| Some(fs::metadata(new.join(file)).ok()?.len())).sum();
     let free = stats.f_bavail.saturating_mul(stats.f_frsize);
     if free < needed {
-        let (needed, free, boot) = (needed.div_ceil(1 << 20), free >> 20, boot.display());
+        let needed = needed.div_ceil(1 << 20);
+        let free = free >> 20;
+        let boot = boot.display();
         return Err(format!(
             "it needs {needed} MiB in {boot}, which has {free} MiB free; remove old generations with \
              `nix-env -p /nix/var/nix/profiles/system --delete-generations +3`, and then run \
@@ -98,7 +101,7 @@ pub(super) fn reboot_reason(booted: &Path, current: &Path, new: &Path) -> Option
         serde_json::from_str::<BTreeMap<String, serde_json::Value>>(&read(system, "switch-inhibitors"))
             .unwrap_or_default()
     };
-    // The switch compares with the current system, which may have gained an inhibitor since the boot.
+    // `switch-to-configuration` compares inhibitors with the current system, which may have more than the booted one.
     let before = [booted, current].map(inhibitors);
     let file = files.into_iter().find(|file| differs(booted, new, file)).map(str::to_owned);
     let inhibitor = inhibitors(new)

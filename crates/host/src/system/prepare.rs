@@ -36,7 +36,7 @@ fn reboot_reason(system: &str) -> Option<String> {
 /// Why this host needs a reboot to finish an update, if it does.
 #[must_use]
 pub fn pending_reboot(kind: Kind) -> Option<String> {
-    let found = match kind {
+    let reason = match kind {
         Kind::Script => {
             guard::debian::newer_kernel().map(|kernel| format!("the newer kernel {kernel} is installed"))
         }
@@ -44,7 +44,7 @@ pub fn pending_reboot(kind: Kind) -> Option<String> {
             .and_then(|default| reboot_reason(&default))
             .map(|changed| format!("the boot default differs in {changed}")),
     };
-    found.or_else(|| guard::debian::is_reboot_requested().then(|| "/run/reboot-required exists".to_owned()))
+    reason.or_else(|| guard::debian::is_reboot_requested().then(|| "/run/reboot-required exists".to_owned()))
 }
 
 /// Runs the checks that a switch would run, but that the trial's boot entry skips.
@@ -53,7 +53,7 @@ async fn check_for_boot(new: &Path, pre_switch_checks: Option<&Path>) -> Result<
         program::run("one of its system.preSwitchChecks", checks, &[new.as_os_str(), "boot".as_ref()])
             .await?;
     }
-    // The installers only warn if they cannot add the secrets to an entry other than the default.
+    // Test this here: for a non-default entry, boot loader installers only warn if they cannot add the initrd secrets.
     let appender = new.join("append-initrd-secrets");
     if appender.exists() {
         program::run("adding its boot.initrd.secrets", &appender, &["/dev/null".as_ref()]).await?;
@@ -63,7 +63,7 @@ async fn check_for_boot(new: &Path, pre_switch_checks: Option<&Path>) -> Result<
 
 async fn await_package_manager() -> Result<(), String> {
     let deadline = Instant::now() + PACKAGE_MANAGER_WAIT;
-    while let Some(holder) = guard::debian::package_manager() {
+    while let Some(holder) = guard::debian::dpkg_lock_holder() {
         if deadline <= Instant::now() {
             return Err(format!("the package manager is busy: {holder} holds dpkg's lock"));
         }
@@ -81,23 +81,24 @@ impl SystemDeps {
             return Ok(Vec::new());
         }
         let running = running()?;
-        let (old, new) = (Path::new(&running), Path::new(system));
+        let old = Path::new(&running);
+        let new = Path::new(system);
         let manifest = nixos::check_files(&self.system.name, old, new)?;
         if let Some(changed) = reboot_reason(system) {
             self.check_boot_loader(old, &changed)?;
-            // An earlier system's checks must not block the way back to it.
+            // An earlier system's checks must not block a rollback to it.
             check_for_boot(new, manifest.pre_switch_checks.as_deref().filter(|_| !ledger.has_run(system)))
                 .await?;
         }
         let dir = self.dir().join(format!("check-{}", Uuid::new_v4().simple()));
-        let described = match description::link_configuration(&dir, &self.config_path, old, new) {
-            Ok(()) => Description::ask(&manifest.agent, &dir).await,
+        let successor = match description::link_configuration(&dir, &self.config_path, old, new) {
+            Ok(()) => Description::query(&manifest.agent, &dir).await,
             Err(error) => Err(format!("cannot collect its configuration in {}: {error}", dir.display())),
         };
         let _ = atomicfile::remove_tree(&dir);
-        let described = described?;
-        Description::of(&self.settings).check_successor(&described, &self.assignments.borrow())?;
-        Ok(described.ignore_units)
+        let successor = successor?;
+        Description::of(&self.settings).check_successor(&successor, &self.assignments.borrow())?;
+        Ok(successor.ignore_units)
     }
 
     fn check_boot_loader(&self, old: &Path, changed: &str) -> Result<(), String> {
@@ -120,7 +121,7 @@ impl SystemDeps {
             Goal::Reboot(Reboot::IfNeeded) if !self.needs_reboot() => return Ok(None),
             Goal::Reboot(_) => (Method::Reboot, String::new(), None),
             Goal::Install { release, system } => {
-                self.secure(release.as_ref(), &system, ledger)
+                self.verify_and_pin(release.as_ref(), &system, ledger)
                     .await
                     .map_err(|fault| Chain(&fault).to_string())?;
                 if release.is_some() {
@@ -146,7 +147,7 @@ impl SystemDeps {
         let config::SystemDeadlines { activate, confirm, boot } = self.system.deadlines;
         let limits = Limits::new(activate, confirm, boot, &self.assignments.borrow());
         Ok(Some(Plan {
-            is_return: ledger.has_run(&new),
+            has_run_before: ledger.has_run(&new),
             method,
             new,
             old,
@@ -158,7 +159,12 @@ impl SystemDeps {
     }
 
     /// Verifies the new system, and makes sure that both systems stay on the disk.
-    async fn secure(&self, release: Option<&Release>, system: &str, ledger: &Ledger) -> Result<(), Fault> {
+    async fn verify_and_pin(
+        &self,
+        release: Option<&Release>,
+        system: &str,
+        ledger: &Ledger,
+    ) -> Result<(), Fault> {
         if let Some(release) = release {
             self.verify(release).await?;
         }

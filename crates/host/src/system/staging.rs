@@ -20,12 +20,12 @@ use super::{SystemDeps, nixos};
 use crate::{clock, driver::StagingProgress};
 
 const STAGE_TIMEOUT: Duration = Duration::from_secs(1800);
-const FIRST_RETRY: Duration = Duration::from_secs(1);
-const LAST_RETRY: Duration = Duration::from_secs(30);
+const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// The staging results collected so far.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Staged {
+pub(super) struct StagingState {
     pub(super) verdicts: BTreeMap<ReleaseId, Verdict>,
     pub(super) in_progress: Option<ReleaseId>,
     pub(super) progress: StagingProgress,
@@ -38,10 +38,11 @@ impl SystemDeps {
     pub(super) async fn keep_staged(
         &self,
         mut ledgers: watch::Receiver<Ledger>,
-        staged: watch::Sender<Staged>,
+        staged: watch::Sender<StagingState>,
     ) {
-        let (mut assignments, mut retries, mut previous) =
-            (self.assignments.clone(), Retries::new(), None::<ServiceAssignment>);
+        let mut assignments = self.assignments.clone();
+        let mut retries = Retries::new();
+        let mut previous = None::<ServiceAssignment>;
         loop {
             let ledger = ledgers.borrow_and_update().clone();
             let assigned = assignments.borrow_and_update().services.get(&ServiceName::system()).cloned();
@@ -70,7 +71,7 @@ impl SystemDeps {
         wanted: &[Release],
         ledger: &Ledger,
         retries: &mut Retries,
-        staged: &watch::Sender<Staged>,
+        staged: &watch::Sender<StagingState>,
     ) {
         let is_wanted = |id: &ReleaseId| wanted.iter().any(|release| release.id == *id);
         retries.retain(|id, _| is_wanted(id));
@@ -84,7 +85,8 @@ impl SystemDeps {
             staged.send_modify(|staged| staged.in_progress = Some(id.clone()));
             let progress = staged.borrow().progress.clone();
             let verdict = self.stage(release, ledger, &progress).await;
-            let pause = retries.remove(id).map_or(FIRST_RETRY, |(_, pause)| LAST_RETRY.min(pause * 2));
+            let pause =
+                retries.remove(id).map_or(MIN_RETRY_DELAY, |(_, pause)| MAX_RETRY_DELAY.min(pause * 2));
             if matches!(verdict, Verdict::Refused(_) | Verdict::Unavailable(_)) {
                 retries.insert(id.clone(), (clock::now() + pause, pause));
             }

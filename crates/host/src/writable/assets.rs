@@ -1,4 +1,5 @@
-//! Adds the assets of a service's releases to each other's mirrors, so that any host can answer for any page.
+//! Adds the assets of a service's releases to each other's mirrors, so that any host can serve the assets of a page
+//! that another release has rendered.
 //!
 //! Each release's assets are saved in `mirrors/SERVICE/.deployinator-assets/RELEASE`, where they outlive the release.
 //! Mirrors get hard links to them, so a file appears complete or not at all. No symbolic link is followed or shared.
@@ -21,15 +22,17 @@ use atomicfile::remove_tree;
 use model::{ApplicationName, ReleaseId, ServiceName};
 use serde::{Deserialize, Serialize};
 
-use super::{DRAFT, Folders, LOCK, MIRRORS, at, copy_file, create_below, create_folder, replace_with_folder};
+use super::{
+    DRAFT, Folders, LOCK, MIRRORS, copy_file, create_below, create_folder, replace_with_folder, with_path,
+};
 use crate::state_file;
 
-/// Beside a service's mirrors, it has the saved assets. In an image's mirror, it is the folder that gets mounted.
+/// Next to a service's mirrors, this folder holds the saved assets. In an image's mirror, it is the mounted folder.
 pub(crate) const FOLDER: &str = ".deployinator-assets";
 const INDEX: &str = ".index.json";
 /// How long open browser tabs can load the assets of a release that the host no longer needs.
 const MAX_AGE: Duration = Duration::from_secs(7 * 24 * 3600);
-/// The number of such releases.
+/// The maximum number of unused releases whose assets are kept.
 const MAX_UNUSED: usize = 5;
 /// Web servers prefer a file with such an extension to the one without it.
 const COMPRESSED: [&str; 3] = ["gz", "br", "zst"];
@@ -42,12 +45,12 @@ pub(crate) struct Source {
     pub(crate) root: PathBuf,
     /// Relative to `root`.
     pub(crate) folder: PathBuf,
-    /// The folder in its mirror that gets the others' assets. A release without the key has none.
+    /// The folder in the release's mirror that gets other releases' assets. `None` if its definition has no `assets`.
     pub(crate) target: Option<PathBuf>,
 }
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
-struct Saved {
+struct IndexEntry {
     application: Option<ApplicationName>,
     target: Option<PathBuf>,
     /// The releases whose assets are in `target`.
@@ -55,7 +58,7 @@ struct Saved {
     unused_since: Option<SystemTime>,
 }
 
-type Index = BTreeMap<ReleaseId, Saved>;
+type Index = BTreeMap<ReleaseId, IndexEntry>;
 
 /// One service's saved assets.
 pub(crate) struct Assets {
@@ -73,7 +76,8 @@ impl Assets {
         self.dir.exists()
     }
 
-    /// Saves new assets, and completes all mirrors. That of `starting` may be new, so it is checked file by file.
+    /// Saves the assets of new `sources`, and links missing assets into all mirrors. The mirror of the `starting`
+    /// release may have just been created, so it is checked file by file.
     pub(crate) fn share(&self, sources: &[Source], starting: Option<&ReleaseId>) -> io::Result<()> {
         self.update(|index| {
             if let Some(saved) = starting.and_then(|release| index.get_mut(release)) {
@@ -114,25 +118,25 @@ impl Assets {
         })
     }
 
-    /// Writes only if something has changed. A damaged index is rebuilt from the staged releases.
+    /// Applies `change` to the index, and writes it if it differs. A damaged index is rebuilt from the staged releases.
     fn update(&self, change: impl FnOnce(&mut Index) -> io::Result<()>) -> io::Result<()> {
         let _guard = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         let file = self.dir.join(INDEX);
         let before: Index = match state_file::read(&file) {
-            Err(state_file::FileError::Read { source, .. }) => return Err(at(&file)(source)),
+            Err(state_file::FileError::Read { source, .. }) => return Err(with_path(&file)(source)),
             read => read.ok().flatten().unwrap_or_default(),
         };
         let mut index = before.clone();
-        index.retain(|release, _| self.saved(release).exists());
+        index.retain(|release, _| self.saved_dir(release).exists());
         let result = change(&mut index);
         if index.is_empty() {
             remove_tree(&self.dir)?;
         } else if index != before {
             atomicfile::replace(&file, &serde_json::to_vec(&index)?, atomicfile::PRIVATE)
-                .map_err(at(&file))?;
+                .map_err(with_path(&file))?;
             for entry in fs::read_dir(&self.dir)? {
                 let path = entry?.path();
-                if path != file && !index.keys().any(|release| path == self.saved(release)) {
+                if path != file && !index.keys().any(|release| path == self.saved_dir(release)) {
                     remove_tree(&path)?;
                 }
             }
@@ -140,12 +144,12 @@ impl Assets {
         result
     }
 
-    fn saved(&self, release: &ReleaseId) -> PathBuf {
+    fn saved_dir(&self, release: &ReleaseId) -> PathBuf {
         self.dir.join(release.as_str())
     }
 
     /// `None` until the release has a mirror.
-    fn target(&self, release: &ReleaseId, saved: &Saved) -> Option<PathBuf> {
+    fn target(&self, release: &ReleaseId, saved: &IndexEntry) -> Option<PathBuf> {
         real_folder(&self.mirrors.join(release.as_str()), saved.target.as_ref()?)
     }
 
@@ -156,11 +160,11 @@ impl Assets {
         let Some(folder) = real_folder(&source.root, &source.folder) else { return Ok(()) };
         if !self.exist() {
             Folders::create_parents(&self.dir)?;
-            create_folder(&self.dir, 0o700).map_err(at(&self.dir))?;
+            create_folder(&self.dir, 0o700).map_err(with_path(&self.dir))?;
         }
-        replace_with_folder(&self.saved(&source.release), |draft| save_files(&folder, draft))
+        replace_with_folder(&self.saved_dir(&source.release), |draft| save_files(&folder, draft))
             .or_else(|error| remove_tree(&self.dir.join(DRAFT)).and(Err(error)))?;
-        let saved = Saved {
+        let saved = IndexEntry {
             application: source.application.clone(),
             target: source.target.clone(),
             linked: BTreeSet::new(),
@@ -172,15 +176,16 @@ impl Assets {
 
     /// Adds the assets of `other` to `target`, the folder of `release`. It replaces nothing.
     fn link(&self, other: &ReleaseId, release: &ReleaseId, target: &Path) -> io::Result<()> {
-        let from = self.saved(other);
+        let from = self.saved_dir(other);
         for file in shared_files(&from)? {
             let is_compressed =
                 file.extension().is_some_and(|end| COMPRESSED.iter().any(|known| end == *known));
-            if is_compressed && self.saved(release).join(file.with_extension("")).exists() {
+            if is_compressed && self.saved_dir(release).join(file.with_extension("")).exists() {
                 continue;
             }
-            let linked = create_below(target, parent(&file))
-                .and_then(|()| fs::hard_link(from.join(&file), target.join(&file)).map_err(at(target)));
+            let linked = create_below(target, parent(&file)).and_then(|()| {
+                fs::hard_link(from.join(&file), target.join(&file)).map_err(with_path(target))
+            });
             match linked {
                 Err(error) if error.kind() == ErrorKind::AlreadyExists => (),
                 result => result?,
@@ -195,12 +200,12 @@ impl Assets {
             .filter(|other| *other != expired)
             .cloned()
             .collect();
-        let mut files = shared_files(&self.saved(expired))?;
-        files.retain(|file| !others.iter().any(|other| self.saved(other).join(file).is_file()));
+        let mut files = shared_files(&self.saved_dir(expired))?;
+        files.retain(|file| !others.iter().any(|other| self.saved_dir(other).join(file).is_file()));
         for (release, saved) in index.iter_mut().filter(|(release, _)| others.contains(release)) {
             saved.linked.remove(expired);
             if let Some(target) = self.target(release, saved) {
-                files.iter().try_for_each(|file| remove_file(&target, file)).map_err(at(&target))?;
+                files.iter().try_for_each(|file| remove_file(&target, file)).map_err(with_path(&target))?;
             }
         }
         Ok(())
@@ -211,17 +216,17 @@ fn of_application(index: &Index, name: Option<ApplicationName>) -> impl Iterator
     index.iter().filter(move |(_, saved)| saved.application == name).map(|(release, _)| release)
 }
 
-/// Any account must be able to read the saved files, because the next release may have another one.
+/// Links or copies the assets. They must be world-readable, because the next release may run under another account.
 fn save_files(from: &Path, to: &Path) -> io::Result<()> {
     let mut has_copies = false;
     for file in shared_files(from)? {
         create_below(to, parent(&file))?;
         let original = from.join(&file);
         let copy = to.join(&file);
-        let found = original.symlink_metadata()?;
-        let is_plain = matches!(found.mode() & 0o7777, 0o444 | 0o555 | 0o644 | 0o755);
+        let metadata = original.symlink_metadata()?;
+        let is_plain = matches!(metadata.mode() & 0o7777, 0o444 | 0o555 | 0o644 | 0o755);
         if !is_plain || fs::hard_link(&original, &copy).is_err() {
-            copy_file(&original, &found, &copy)?;
+            copy_file(&original, &metadata, &copy)?;
             fs::set_permissions(&copy, Permissions::from_mode(0o444))?;
             has_copies = true;
         }
@@ -236,7 +241,7 @@ fn save_files(from: &Path, to: &Path) -> io::Result<()> {
 fn remove_file(base: &Path, file: &Path) -> io::Result<()> {
     let path = base.join(file);
     if real_folder(base, parent(file)).is_none()
-        || !path.symlink_metadata().is_ok_and(|found| found.is_file())
+        || !path.symlink_metadata().is_ok_and(|metadata| metadata.is_file())
     {
         return Ok(());
     }
@@ -251,7 +256,7 @@ fn shared_files(root: &Path) -> io::Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     let mut pending = vec![PathBuf::new()];
     while let Some(folder) = pending.pop() {
-        for entry in fs::read_dir(root.join(&folder)).map_err(at(root))? {
+        for entry in fs::read_dir(root.join(&folder)).map_err(with_path(root))? {
             let entry = entry?;
             let path = folder.join(entry.file_name());
             match entry.file_type()? {
@@ -265,8 +270,9 @@ fn shared_files(root: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// Sprockets uses the first `.sprockets-manifest-HASH.json` or `manifest-HASH.json` that it finds, so a release must see
-/// only its own. A web server would run a PHP file, which may not fit the database.
+/// Whether other releases get this path. Hidden files and asset manifests are excluded, because Rails' Sprockets uses
+/// the first `.sprockets-manifest-HASH.json` or `manifest-HASH.json` that it finds. PHP files are excluded, because a
+/// web server would run them, and another release's code may not match the database schema.
 fn is_shared(path: &Path) -> bool {
     let is_hidden = path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
     let suffix = path.to_str().and_then(|name| name.strip_prefix("manifest")?.strip_suffix(".json"));
@@ -280,7 +286,7 @@ fn is_shared(path: &Path) -> bool {
 
 /// The folder `relative` in `base`, if it exists and is reached without a link.
 fn real_folder(base: &Path, relative: &Path) -> Option<PathBuf> {
-    let is_folder = |part: &Path| base.join(part).symlink_metadata().is_ok_and(|found| found.is_dir());
+    let is_folder = |part: &Path| base.join(part).symlink_metadata().is_ok_and(|metadata| metadata.is_dir());
     (relative.is_relative() && relative.ancestors().all(is_folder)).then(|| base.join(relative))
 }
 

@@ -1,4 +1,5 @@
-//! The writable folders of a container image. They are mounted into it, so it needs no mirror.
+//! The writable folders of a container image. They are mounted into the container, so the image's mirror directory
+//! holds only those folders and its assets.
 
 use std::{
     collections::HashMap,
@@ -14,12 +15,12 @@ use ociimage::{Directory, Files as _};
 use ports::supervisor::Mount;
 
 use super::{
-    Folders, LOCK, assets, at, copy_file, create_below, create_folder, mirror_of, replace_with_folder,
+    Folders, LOCK, assets, copy_file, create_below, create_folder, mirror_of, replace_with_folder, with_path,
 };
 use crate::{data::flat_name, images::Image, sharing::Sharing};
 
-/// An image with a read-only root can write there. It is on the disk, and shared with command probes, like a host's.
-const TEMPORARY: &str = "/tmp";
+/// Writable even in an image with a read-only root. Like a host's `/tmp`, it is on disk and shared with command probes.
+const TMP_DIR: &str = "/tmp";
 
 impl Folders<'_> {
     pub(crate) fn image_mounts(&self, image: &Image, definition: &Definition) -> io::Result<Vec<Mount>> {
@@ -37,23 +38,24 @@ impl Folders<'_> {
         writable.chain(persistent).collect()
     }
 
-    /// A copy of the image's assets, which can get more files while the container runs. An overlay's lower layer cannot.
+    /// The mount for a copy of the image's assets. Other releases' assets are added while the container runs, which is
+    /// not allowed in the image itself, the lower layer of an overlay.
     pub(crate) fn assets_mount(&self, image: &Image, definition: &Definition) -> io::Result<Option<Mount>> {
         let Some(folder) = &definition.assets else { return Ok(None) };
         let source = mirror_of(self.state, self.service, &image.release).join(assets::FOLDER);
         Ok(Some(Mount { source, target: target_of(image, folder)?, is_writable: false }))
     }
 
-    /// Creates the missing folders, with the image's content, as Docker does for a volume. Persistent ones wait for the
-    /// first start.
+    /// Creates the missing folders, with the image's content, as Docker does for a volume. Persistent folders are
+    /// created only if `is_starting`.
     pub(crate) fn create_for_image(
         &self,
         image: &Image,
         definition: &Definition,
-        starts: bool,
+        is_starting: bool,
     ) -> io::Result<()> {
         let _guard = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
-        if starts
+        if is_starting
             && let Some(obstacle) = self.obstacle(definition).or_else(|| self.order_obstacle(definition))
         {
             return Err(io::Error::other(obstacle));
@@ -61,17 +63,17 @@ impl Folders<'_> {
         let mirror = mirror_of(self.state, self.service, &image.release);
         Self::create_parents(&mirror)?;
         if !mirror.exists() {
-            create_folder(&mirror, 0o700).map_err(at(&mirror))?;
+            create_folder(&mirror, 0o700).map_err(with_path(&mirror))?;
         }
         if let Some(mount) = self.assets_mount(image, definition)?.filter(|mount| !mount.source.exists()) {
             replace_with_folder(&mount.source, |draft| {
-                let own = image.root.join(mount.target.strip_prefix("/").unwrap_or(&mount.target));
-                FolderCopy::default().content(&own, draft)?;
+                let in_image = image.root.join(mount.target.strip_prefix("/").unwrap_or(&mount.target));
+                FolderCopy::default().copy_contents(&in_image, draft)?;
                 fs::set_permissions(draft, Permissions::from_mode(0o755))?;
                 Ok(rustix::fs::syncfs(File::open(draft)?)?)
             })?;
         }
-        if starts {
+        if is_starting {
             self.link_aliases(definition);
             if definition.container {
                 Sharing::staged(self.state, &image.release, &[])?.link(
@@ -85,13 +87,13 @@ impl Folders<'_> {
             let is_writable = source.starts_with(&mirror);
             if is_writable && !source.exists() {
                 source = self.place_writable(&source, &target, &image.release, definition)?;
-            } else if is_writable && starts {
-                // After a failure the folder stays in use, and `Data::rescue` protects it.
-                let _ = self.keep_existing(&source, &target, &image.release, definition);
+            } else if is_writable && is_starting {
+                // If the move fails, the folder is used in place, and `Data::preserve_mirror` saves its data later.
+                let _ = self.retain_existing(&source, &target, &image.release, definition);
             }
-            if (is_writable || starts) && source.symlink_metadata().is_err() {
+            if (is_writable || is_starting) && source.symlink_metadata().is_err() {
                 Self::create_parents(&source)?;
-                // Only root can enter the mirror.
+                // Keep the image's mode only if other accounts cannot reach the folder. Only root can enter the mirror.
                 let is_hidden = if is_writable { source.starts_with(&mirror) } else { self.close_parent()? };
                 let mask = if is_hidden { 0o3777 } else { 0o770 };
                 replace_with_folder(&source, |draft| {
@@ -110,23 +112,23 @@ impl Folders<'_> {
         definition: &Definition,
         mask: u32,
     ) -> io::Result<()> {
-        let own = image.root.join(target.strip_prefix("/").unwrap_or(target));
-        let found = own.symlink_metadata().ok().filter(fs::Metadata::is_dir);
+        let in_image = image.root.join(target.strip_prefix("/").unwrap_or(target));
+        let metadata = in_image.symlink_metadata().ok().filter(fs::Metadata::is_dir);
         let mut copy = FolderCopy::default();
-        found.iter().try_for_each(|_| copy.content(&own, draft))?;
+        metadata.iter().try_for_each(|_| copy.copy_contents(&in_image, draft))?;
         writable_targets(image, definition)?
             .iter()
             .filter_map(|it| it.strip_prefix(target).ok())
             .try_for_each(|it| create_below(draft, it))?;
-        let mode = found.as_ref().map_or(0o755, |found| found.mode() | 0o700);
-        let mode = if target == Path::new(TEMPORARY) { 0o1777 } else { mode };
+        let mode = metadata.as_ref().map_or(0o755, |metadata| metadata.mode() | 0o700);
+        let mode = if target == Path::new(TMP_DIR) { 0o1777 } else { mode };
         fs::set_permissions(draft, Permissions::from_mode(mode & mask))?;
-        // A program that starts as root may change to the user that the image gave the folder to.
-        match found
-            .filter(|found| self.uid() == image.first_id || (definition.container && self.can_write(found)))
-        {
-            Some(found) => adopt_new(draft, (found.uid(), found.gid()))?,
-            None => self.hand_over(draft)?,
+        // Keep the image's owner where possible: a program that starts as root may switch to that user.
+        match metadata.filter(|metadata| {
+            self.uid() == image.first_id || (definition.container && self.can_write(metadata))
+        }) {
+            Some(metadata) => chown_created(draft, (metadata.uid(), metadata.gid()))?,
+            None => self.chown_to_service(draft)?,
         }
         if copy.files.is_empty() { Ok(()) } else { Ok(rustix::fs::syncfs(File::open(draft)?)?) }
     }
@@ -141,11 +143,11 @@ fn target_of(image: &Image, folder: &Path) -> io::Result<PathBuf> {
 }
 
 fn writable_targets(image: &Image, definition: &Definition) -> io::Result<Vec<PathBuf>> {
-    // The whole root is writable then, and a mount would outlive the start.
+    // With `container`, the whole root is writable and is reset at each start. A mounted folder would not be reset.
     if definition.container {
         return Ok(Vec::new());
     }
-    let folders = definition.writable.iter().map(PathBuf::as_path).chain([Path::new(TEMPORARY)]);
+    let folders = definition.writable.iter().map(PathBuf::as_path).chain([Path::new(TMP_DIR)]);
     let mut targets = folders.map(|folder| target_of(image, folder)).collect::<io::Result<Vec<_>>>()?;
     targets.sort();
     targets.dedup();
@@ -153,40 +155,41 @@ fn writable_targets(image: &Image, definition: &Definition) -> io::Result<Vec<Pa
 }
 
 /// Gives `owner` the folders that were created rather than copied, which belong to the host's root.
-fn adopt_new(path: &Path, owner: (u32, u32)) -> io::Result<()> {
-    let found = path.symlink_metadata()?;
-    if found.is_dir() {
-        fs::read_dir(path)?.try_for_each(|entry| adopt_new(&entry?.path(), owner))?;
+fn chown_created(path: &Path, owner: (u32, u32)) -> io::Result<()> {
+    let metadata = path.symlink_metadata()?;
+    if metadata.is_dir() {
+        fs::read_dir(path)?.try_for_each(|entry| chown_created(&entry?.path(), owner))?;
     }
-    if found.uid() == 0 { lchown(path, Some(owner.0), Some(owner.1)) } else { Ok(()) }
+    if metadata.uid() == 0 { lchown(path, Some(owner.0), Some(owner.1)) } else { Ok(()) }
 }
 
 /// A copy of a folder that keeps hard links, so it is never larger than the image.
 #[derive(Default)]
 struct FolderCopy {
-    /// By the inode of their original.
+    /// The copied files, by the inode of their original.
     files: HashMap<u64, PathBuf>,
 }
 
 impl FolderCopy {
-    fn content(&mut self, from: &Path, to: &Path) -> io::Result<()> {
+    fn copy_contents(&mut self, from: &Path, to: &Path) -> io::Result<()> {
         for entry in fs::read_dir(from)? {
             let entry = entry?;
-            let (found, copy) = (entry.metadata()?, to.join(entry.file_name()));
-            if found.is_dir() {
-                create_folder(&copy, found.mode() & 0o3777)?;
-                self.content(&entry.path(), &copy)?;
-            } else if let Some(first) = self.files.get(&found.ino()) {
+            let metadata = entry.metadata()?;
+            let copy = to.join(entry.file_name());
+            if metadata.is_dir() {
+                create_folder(&copy, metadata.mode() & 0o3777)?;
+                self.copy_contents(&entry.path(), &copy)?;
+            } else if let Some(first) = self.files.get(&metadata.ino()) {
                 fs::hard_link(first, &copy)?;
-            } else if found.is_file() {
-                copy_file(&entry.path(), &found, &copy)?;
-                self.files.insert(found.ino(), copy.clone());
-            } else if found.is_symlink() {
+            } else if metadata.is_file() {
+                copy_file(&entry.path(), &metadata, &copy)?;
+                self.files.insert(metadata.ino(), copy.clone());
+            } else if metadata.is_symlink() {
                 symlink(fs::read_link(entry.path())?, &copy)?;
             } else {
                 continue;
             }
-            lchown(&copy, Some(found.uid()), Some(found.gid()))?;
+            lchown(&copy, Some(metadata.uid()), Some(metadata.gid()))?;
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
-//! Decides who may use a persistent folder, and moves it to a new user when a release changes that.
+//! Decides who may use a persistent folder, and changes its owner when a release runs as a different user.
 //!
-//! The ids of an image belong to one application, so the agent can give its folders to them, and take them back. Any other
-//! change of account is left to the operator.
+//! An image's user ids belong to one application, so the agent can safely change a folder's owner to or from them.
+//! Any other change of owner is left to the operator.
 
 use std::{
     fs::{self, Metadata},
@@ -15,7 +15,7 @@ use std::{
 use config::Definition;
 use rustix::fs::{AtFlags, Dev, Dir, FileType, Gid, Mode, OFlags, Uid, chownat, fstat, openat};
 
-use super::{Folders, LOCK, at, parent};
+use super::{Folders, LOCK, parent, with_path};
 use crate::{
     data,
     sharing::{Sharing, obstacles},
@@ -29,9 +29,10 @@ type Owner = (u32, u32);
 
 impl Folders<'_> {
     /// Why the service cannot get one of its persistent folders.
-    pub(super) fn foreign_folder(&self, definition: &Definition) -> Option<String> {
+    pub(super) fn ownership_obstacle(&self, definition: &Definition) -> Option<String> {
         let user = &self.account.filter(|account| account.uid != 0)?.user;
-        let (path, _) = self.of_others(definition).find(|(path, owner)| !self.may_take(path, *owner))?;
+        let (path, _) =
+            self.inaccessible_folders(definition).find(|(path, owner)| !self.may_take(path, *owner))?;
         let path = path.display();
         Some(match self.image.is_some() {
             true => format!(
@@ -46,21 +47,26 @@ impl Folders<'_> {
 
     /// A persistent folder that [`Self::take_over`] would take from its current user.
     pub(crate) fn to_take_over(&self, definition: &Definition) -> Option<PathBuf> {
-        self.of_others(definition).find(|(path, owner)| self.may_take(path, *owner)).map(|(path, _)| path)
+        self.inaccessible_folders(definition)
+            .find(|(path, owner)| self.may_take(path, *owner))
+            .map(|(path, _)| path)
     }
 
-    /// Why the service must not start before a partner. Staging cannot check this, because the partner's turn may come first.
+    /// Why the service must not start before another service that shares one of its folders. Staging cannot check this,
+    /// because the other service may still be updated first.
     pub(super) fn order_obstacle(&self, definition: &Definition) -> Option<String> {
         let release = &self.image?.release;
-        self.of_others(definition)
-            .find_map(|(path, _)| obstacles::taken_from_holder(self.state, self.service, release, &path))
+        self.inaccessible_folders(definition)
+            .find_map(|(path, _)| obstacles::takeover_obstacle(self.state, self.service, release, &path))
     }
 
     /// Gives this account the files of the service's previous user. No process of the service may be running.
     pub(crate) fn take_over(&self, definition: &Definition) -> io::Result<()> {
         let _guard = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         let gid = self.account.map_or_else(|| rustix::process::getegid().as_raw(), |account| account.gid);
-        for (path, owner) in self.of_others(definition).filter(|(path, owner)| self.may_take(path, *owner)) {
+        for (path, owner) in
+            self.inaccessible_folders(definition).filter(|(path, owner)| self.may_take(path, *owner))
+        {
             let change = || {
                 let folder = rustix::fs::open(&path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
                 let device = fstat(&folder)?.st_dev;
@@ -75,13 +81,13 @@ impl Folders<'_> {
                 let replace = |old: Owner| if old.0 == top.uid() { (self.uid(), gid) } else { old };
                 change_owners(&folder, device, &replace, MAX_DEPTH)
             };
-            change().map_err(at(&path))?;
+            change().map_err(with_path(&path))?;
         }
         Ok(())
     }
 
     /// The persistent folders that this account cannot use as they are, with their owners.
-    fn of_others(&self, definition: &Definition) -> impl Iterator<Item = (PathBuf, u32)> {
+    fn inaccessible_folders(&self, definition: &Definition) -> impl Iterator<Item = (PathBuf, u32)> {
         // The links to shared folders do not exist before the first start.
         let image = self.image.filter(|_| definition.container);
         let sharing =
@@ -89,26 +95,27 @@ impl Folders<'_> {
         definition.persistent.iter().filter_map(move |folder| {
             let shared = sharing.locate(self.state, self.service, folder).ok().flatten();
             let path = shared.unwrap_or_else(|| self.locate(definition, folder));
-            let found = fs::metadata(&path).ok()?;
-            (!self.may_use(&path, &found, definition)).then_some((path, found.uid()))
+            let metadata = fs::metadata(&path).ok()?;
+            (!self.may_use(&path, &metadata, definition)).then_some((path, metadata.uid()))
         })
     }
 
-    fn may_use(&self, path: &Path, found: &Metadata, definition: &Definition) -> bool {
-        let ids = self.images().range_with(found.uid());
-        if found.uid() == self.uid() {
+    fn may_use(&self, path: &Path, metadata: &Metadata, definition: &Definition) -> bool {
+        let ids = self.images().range_with(metadata.uid());
+        if metadata.uid() == self.uid() {
             return true;
         }
         if ids.is_none() && self.image.is_none() {
-            return found.mode() & 0o022 != 0;
+            return metadata.mode() & 0o022 != 0;
         }
-        // An image is in none of the host's groups. Behind a closed parent, the mode is the image's and not an operator's.
-        let is_opened = found.mode() & 0o002 != 0 && !parent::hides(path);
-        let own = self.image.filter(|image| ids.is_some_and(|ids| ids.start == image.first_id));
+        // An image's user is in none of the host's groups, so only the bit for others matters. If the parent denies
+        // others access, that bit was copied from the image, and does not mean that an operator has opened the folder.
+        let is_world_writable = metadata.mode() & 0o002 != 0 && !parent::hides(path);
+        let owning_image = self.image.filter(|image| ids.is_some_and(|ids| ids.start == image.first_id));
         // The root user of an image can use the folders of all its users.
-        is_opened
-            || own.is_some_and(|image| {
-                self.uid() == image.first_id || (definition.container && self.can_write(found))
+        is_world_writable
+            || owning_image.is_some_and(|image| {
+                self.uid() == image.first_id || (definition.container && self.can_write(metadata))
             })
     }
 
@@ -119,31 +126,33 @@ impl Folders<'_> {
 
     fn may_take(&self, path: &Path, owner: u32) -> bool {
         if data::link_to_other_service(self.state, path).is_some() {
-            // A rollback from an image whose services shared the folder too.
+            // Take another service's folder only in a rollback from an image, whose ids still own the shared folder.
             return self.image.is_none() && self.images().all_ids().iter().any(|ids| ids.contains(&owner));
         }
         self.image.is_some() || (self.images().ids().is_some() && self.images().range_with(owner).is_some())
     }
 
-    /// The range of `owner`, if it is an image's but not this one's. A service's range changes when it starts or stops sharing.
+    /// The image id range that contains `owner`, unless this account is in the same range. A service's range changes
+    /// when it starts or stops sharing a folder.
     fn other_range(&self, owner: u32) -> Option<Range<u32>> {
         self.images().range_with(owner).filter(|ids| !ids.contains(&self.uid()))
     }
 }
 
-/// Maps the owners of a tree's entries on `device`. The old user may still be changing them, so each is opened once,
-/// without following a link. A folder changes last, so an interrupted run is repeated.
+/// Maps the owners of a tree's entries on `device`. The old user may still be modifying the tree, so each entry is
+/// opened once, without following links. A folder changes after its contents, so after an interruption the top folder
+/// still has its old owner, and the next start tries again.
 fn change_owners(
     entry: &OwnedFd,
     device: Dev,
     map: &impl Fn(Owner) -> Owner,
     depth: usize,
 ) -> io::Result<()> {
-    let found = fstat(entry)?;
-    if found.st_dev != device {
+    let metadata = fstat(entry)?;
+    if metadata.st_dev != device {
         return Ok(());
     }
-    if FileType::from_raw_mode(found.st_mode) == FileType::Directory && depth > 0 {
+    if FileType::from_raw_mode(metadata.st_mode) == FileType::Directory && depth > 0 {
         for child in Dir::new(openat(entry, ".", OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())?)? {
             let child = child?;
             if ![c".", c".."].contains(&child.file_name()) {
@@ -156,8 +165,8 @@ fn change_owners(
             }
         }
     }
-    let (uid, gid) = map((found.st_uid, found.st_gid));
-    if uid != found.st_uid || gid != found.st_gid {
+    let (uid, gid) = map((metadata.st_uid, metadata.st_gid));
+    if uid != metadata.st_uid || gid != metadata.st_gid {
         chownat(entry, "", Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)), AtFlags::EMPTY_PATH)?;
     }
     Ok(())

@@ -178,7 +178,7 @@ fn files_written_after_a_rollback_to_a_writable_folder_are_kept() {
     fixture.mirror("web", &fixture.release("two", &["app.rb"], "[]", "['storage']")).unwrap();
     fs::write(first.join("storage/photo"), "").unwrap();
     remove_mirrors(fixture.dir.path(), &web, &BTreeSet::new()).unwrap();
-    let kept = Data::of(fixture.dir.path(), &web).kept().unwrap();
+    let kept = Data::of(fixture.dir.path(), &web).retained_dir().unwrap();
     assert!(kept.join("one/mirror/storage/photo").exists());
     assert!(!kept.join("two").exists());
 }

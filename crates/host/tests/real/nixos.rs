@@ -1,4 +1,5 @@
-//! NixOS systems and indexes. One Nix store acts as the builder and then as each host, and is emptied in between.
+//! NixOS system releases, and indexes, which name a system (a member) for each kind of host. One Nix store acts as the
+//! builder and then as each host, and is emptied in between.
 
 use std::{
     collections::BTreeSet,
@@ -17,7 +18,7 @@ use ports::{
 };
 
 use crate::{
-    site::{Site, assert_fails, signature_rule},
+    site::{TestHost, assert_fails, signature_rule},
     test_nix::{Recipe, TestNix},
 };
 
@@ -28,10 +29,12 @@ fn system() -> Recipe {
     Recipe { script, migrate: "true".into(), ..Recipe::default() }
 }
 
-/// Each member is a name, a path, and the path whose digest is recorded for it.
+/// Adds an index to the store. Each member is a name, a store path, and the path whose digest the index records. A test
+/// gets a wrong digest by passing two different paths.
 async fn index(nix: &TestNix, members: &[(&str, &str, &str)]) -> String {
     let store =
-        Store::open(Options { store_dir: nix.store_dir(), ..Options::of(&nix.path("client")) }).unwrap();
+        Store::open(Options { store_dir: nix.store_dir(), ..Options::in_folder(&nix.path("client")) })
+            .unwrap();
     let mut index = Index::default();
     for &(name, path, hashed) in members {
         let hashes = store.hashes(&system_release(hashed).unwrap().id).await.unwrap();
@@ -45,16 +48,16 @@ async fn index(nix: &TestNix, members: &[(&str, &str, &str)]) -> String {
 #[tokio::test]
 async fn systems_and_services_are_distinguished() {
     let nix = TestNix::new();
-    let site = Site::new(&nix, WEB);
-    for make in [TestNix::offer, TestNix::build] {
+    let host = TestHost::new(&nix, WEB);
+    for make in [TestNix::build_into_cache, TestNix::build] {
         let path = make(&nix, &system());
         let service = make(&nix, &Recipe::default());
-        assert_fails(site.stores.resolve(&path).await, "is a system release");
-        assert_fails(site.store().resolve(&service).await, "is a service's release");
-        assert_fails(site.stage(&system_release(&service).unwrap()).await, "is a service's release");
-        let release = site.resolve(&path).await;
+        assert_fails(host.stores.resolve(&path).await, "is a system release");
+        assert_fails(host.store().resolve(&service).await, "is a service's release");
+        assert_fails(host.stage(&system_release(&service).unwrap()).await, "is a service's release");
+        let release = host.resolve(&path).await;
         assert!(!release.migrates);
-        assert_eq!(site.stage(&release).await.unwrap(), Some(path));
+        assert_eq!(host.stage(&release).await.unwrap(), Some(path));
     }
 }
 
@@ -67,31 +70,31 @@ async fn host_fetches_only_its_member_and_one_signature_covers_it() {
         nix.sign(path, "cache-1");
         nix.publish(path);
     }
-    nix.forget();
-    let site = Site::new(&nix, &format!("{WEB}\n{}", signature_rule(&nix)));
-    assert_fails(site.stores.resolve(&path).await, "is a system release");
-    let release = site.resolve(&path).await;
-    assert_fails(site.stage(&release).await, model::signature::UNSIGNED);
-    site.sign(&nix, "web", &release).await;
-    assert_fails(site.system().verify(&release).await, "0 of 1 people signed");
-    site.sign(&nix, "@system", &release).await;
-    assert_eq!(site.stage(&release).await.unwrap().as_ref(), Some(&web));
+    nix.collect_garbage();
+    let host = TestHost::new(&nix, &format!("{WEB}\n{}", signature_rule(&nix)));
+    assert_fails(host.stores.resolve(&path).await, "is a system release");
+    let release = host.resolve(&path).await;
+    assert_fails(host.stage(&release).await, model::signature::UNSIGNED);
+    host.sign(&nix, "web", &release).await;
+    assert_fails(host.system().verify(&release).await, "0 of 1 people signed");
+    host.sign(&nix, "@system", &release).await;
+    assert_eq!(host.stage(&release).await.unwrap().as_ref(), Some(&web));
     assert!(!nix.is_valid(&db));
 
     nix.run("chmod", &["-x", &format!("{web}/bin/migrate")]);
     // Staging does not read the files, until verification has found the damage.
-    site.stage(&release).await.unwrap();
-    assert_fails(site.system().verify(&release).await, "is damaged");
-    site.stage(&release).await.unwrap();
-    site.system().verify(&release).await.unwrap();
+    host.stage(&release).await.unwrap();
+    assert_fails(host.system().verify(&release).await, "is damaged");
+    host.stage(&release).await.unwrap();
+    host.system().verify(&release).await.unwrap();
 
-    let named = |name: &str| Site::new(&nix, &WEB.replace("web", name));
-    assert_eq!(named("mail").stage(&release).await.unwrap(), None);
-    assert_fails(named("db").stage(&release).await, "but the index says");
-    assert_fails(named("db").system().verify(&release).await, "but the index says");
+    let host_named = |name: &str| TestHost::new(&nix, &WEB.replace("web", name));
+    assert_eq!(host_named("mail").stage(&release).await.unwrap(), None);
+    assert_fails(host_named("db").stage(&release).await, "but the index says");
+    assert_fails(host_named("db").system().verify(&release).await, "but the index says");
 }
 
-/// Parcels in files that are named by release.
+/// A fake peer that serves packed releases from files named after the release ids.
 struct Parcels {
     dir: PathBuf,
     store: HostStore,
@@ -121,10 +124,10 @@ async fn uploaded_members_survive_collection_and_reach_their_hosts() {
             .await
             .unwrap();
     }
-    let parcels = |site: &Site| Arc::new(Parcels { dir: nix.path(""), store: site.store().clone() });
-    let seed = Site::new(&nix, WEB);
+    let parcels = |host: &TestHost| Arc::new(Parcels { dir: nix.path(""), store: host.store().clone() });
+    let seed = TestHost::new(&nix, WEB);
     for release in &releases {
-        nix.forget();
+        nix.collect_garbage();
         parcels(&seed).fetch(&ServiceName::system(), release, &Progress::ignored()).await.unwrap();
         seed.system().collect(&BTreeSet::new(), &BTreeSet::new()).await.unwrap();
     }
@@ -132,11 +135,11 @@ async fn uploaded_members_survive_collection_and_reach_their_hosts() {
         seed.store().parcels().export(&release.id, Extent::Whole, parcel(release)).await.unwrap();
     }
     fs::remove_dir_all(nix.path("state")).unwrap();
-    nix.forget();
+    nix.collect_garbage();
 
-    let site = Site::new(&nix, &format!("{}\nsystem.sources = ['upload']", WEB.replace("web", "db")));
+    let host = TestHost::new(&nix, &format!("{}\nsystem.sources = ['upload']", WEB.replace("web", "db")));
     let uploaded = Release { source: releases[3].id.upload_source(), ..releases[3].clone() };
-    let store = site.open(&Ledger::default(), Some(parcels(&site)));
+    let store = host.open(&Ledger::default(), Some(parcels(&host)));
     assert_eq!(store.stage(&uploaded, &Progress::ignored()).await.unwrap(), Some(db));
     store.verify(&uploaded).await.unwrap();
     assert!(!nix.is_valid(&web));
@@ -145,21 +148,21 @@ async fn uploaded_members_survive_collection_and_reach_their_hosts() {
 #[tokio::test]
 async fn members_are_collected_with_index_unless_pinned() {
     let nix = TestNix::new();
-    let site = Site::new(&nix, WEB);
+    let host = TestHost::new(&nix, WEB);
     let mut ids = Vec::new();
     let paths = [(); 5].map(|()| nix.build(&system()));
     for path in &paths[..4] {
-        let release = site.resolve(&index(&nix, &[("web", path, path)]).await).await;
-        site.stage(&release).await.unwrap();
+        let release = host.resolve(&index(&nix, &[("web", path, path)]).await).await;
+        host.stage(&release).await.unwrap();
         ids.push(release.id);
     }
-    let store = site.system();
-    let left = || paths.each_ref().map(|path| nix.is_valid(path));
+    let store = host.system();
+    let remaining = || paths.each_ref().map(|path| nix.is_valid(path));
     store.pin(&[paths[1].clone(), paths[4].clone()].into()).await.unwrap();
     store.collect(&[ids[0].clone()].into(), &BTreeSet::new()).await.unwrap();
-    nix.forget();
-    assert_eq!(left(), [true, true, false, true, true]);
+    nix.collect_garbage();
+    assert_eq!(remaining(), [true, true, false, true, true]);
     store.pin(&[paths[1].clone(), paths[2].clone()].into()).await.unwrap();
-    nix.forget();
-    assert_eq!(left(), [true, true, false, true, false]);
+    nix.collect_garbage();
+    assert_eq!(remaining(), [true, true, false, true, false]);
 }

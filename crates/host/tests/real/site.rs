@@ -1,4 +1,4 @@
-//! One host's stores.
+//! A test host with its release stores.
 
 use std::{fmt::Debug, fs, sync::Arc};
 
@@ -14,41 +14,41 @@ use ports::{
     Fault, FaultKind, Origin, ReleaseStore as _,
     channel::Address,
     fault::Chain,
-    origin::{Opened, Resume},
+    origin::{OpenArchive, Resume},
     parcels::PeerSource,
     store::Progress,
 };
 use tokio::sync::watch;
 
-use crate::test_nix::{TestNix, text};
+use crate::test_nix::{TestNix, path_str};
 
 struct NoServers;
 
 #[ports::async_trait]
 impl Origin for NoServers {
-    async fn open(&self, address: &Address, _: Option<&Resume>) -> Result<Opened, Fault> {
+    async fn open(&self, address: &Address, _: Option<&Resume>) -> Result<OpenArchive, Fault> {
         Err(Fault::new(FaultKind::Permanent, format!("read {address}"), "this test has no server"))
     }
 }
 
-pub(crate) struct Site {
+pub(crate) struct TestHost {
     pub(crate) settings: Settings,
     pub(crate) stores: HostStore,
     assignment: watch::Sender<Arc<Assignment>>,
 }
 
-impl Site {
-    /// A host whose services use Nix, with `more` settings.
-    pub(crate) fn new(nix: &TestNix, more: &str) -> Self {
+impl TestHost {
+    /// A host whose services use Nix. `extra_settings` is added to its TOML configuration.
+    pub(crate) fn new(nix: &TestNix, extra_settings: &str) -> Self {
         let state = nix.path("state");
         let dir = nix.store_dir();
         let cache = nix.cache();
         let key = &nix.key;
-        let own = format!(
-            "agent.state_dir = {state:?}\ncluster.name = 'prod'\n{more}\n[store]\nkind = 'nix'\nkeep_releases = 2\n\
+        let overrides = format!(
+            "agent.state_dir = {state:?}\ncluster.name = 'prod'\n{extra_settings}\n[store]\nkind = 'nix'\nkeep_releases = 2\n\
              store_dir = {dir:?}\nsubstituters = [{cache:?}]\ntrusted_public_keys = [{key:?}]"
         );
-        let files = [("1.toml".to_owned(), config::EXAMPLE.to_owned()), ("2.toml".to_owned(), own)];
+        let files = [("1.toml".to_owned(), config::EXAMPLE.to_owned()), ("2.toml".to_owned(), overrides)];
         let settings = config::parse("test", &files).unwrap();
         let stores =
             HostStore::open(&settings, state.join("releases"), &state.join("nix"), Arc::new(NoServers))
@@ -83,7 +83,10 @@ impl Site {
         let content = self.stores.content_to_sign(&release.id).await.unwrap();
         fs::write(&file, format!("cluster prod\nservice {service}\nrelease {id}\ncontent {content}\n"))
             .unwrap();
-        nix.run("ssh-keygen", &["-Y", "sign", "-n", NAMESPACE, "-f", text(&nix.path("ann")), text(&file)]);
+        nix.run(
+            "ssh-keygen",
+            &["-Y", "sign", "-n", NAMESPACE, "-f", path_str(&nix.path("ann")), path_str(&file)],
+        );
         let signature =
             Signature { content, armored: fs::read_to_string(file.with_extension("sig")).unwrap().into() };
         let assigned = serde_json::json!({
@@ -98,7 +101,7 @@ impl Site {
 /// Creates a key, and returns the setting that requires its signature.
 pub(crate) fn signature_rule(nix: &TestNix) -> String {
     let signers = nix.path("signers");
-    nix.run("ssh-keygen", &["-t", "ed25519", "-N", "", "-f", text(&nix.path("ann"))]);
+    nix.run("ssh-keygen", &["-t", "ed25519", "-N", "", "-f", path_str(&nix.path("ann"))]);
     let line = format!("ann {}", fs::read_to_string(nix.path("ann.pub")).unwrap());
     atomicfile::replace(&signers, line.as_bytes(), atomicfile::PUBLIC).unwrap();
     format!("system.signatures = {{ people = 1, signers = {signers:?} }}")

@@ -34,7 +34,8 @@ impl EventWriter {
         kind: EventKind,
     ) {
         let index = u32::try_from(self.events.len()).unwrap_or(u32::MAX);
-        let (service, host) = (service.cloned(), host.cloned());
+        let service = service.cloned();
+        let host = host.cloned();
         self.events.push(Event { revision: self.revision, index, at: self.at, service, rollout, host, kind });
     }
 }
@@ -61,13 +62,13 @@ impl ServiceContext<'_> {
         if name == self.name {
             return Ok(work(self));
         }
-        let Some(at) = self.others.iter().position(|(other, _)| *other == name) else {
+        let Some(index) = self.others.iter().position(|(other, _)| *other == name) else {
             let declared = self.others.iter().map(|(other, _)| *other).chain([self.name]).cloned().collect();
             return Err(Refusal::UnknownService { service: name.clone(), declared });
         };
         let swap = |this: &mut Self| {
-            std::mem::swap(&mut this.name, &mut this.others[at].0);
-            std::mem::swap(&mut this.service, &mut this.others[at].1);
+            std::mem::swap(&mut this.name, &mut this.others[index].0);
+            std::mem::swap(&mut this.service, &mut this.others[index].1);
         };
         swap(self);
         let result = work(self);
@@ -81,10 +82,12 @@ impl ServiceContext<'_> {
         work: impl FnOnce(&mut Self) -> Result<T, Refusal>,
     ) -> Result<T, Refusal> {
         let others: Vec<Service> = self.others.iter().map(|(_, service)| (**service).clone()).collect();
-        let (service, hosts, events) = (self.service.clone(), self.hosts.clone(), self.writer.events.len());
+        let service = self.service.clone();
+        let hosts = self.hosts.clone();
+        let events = self.writer.events.len();
         work(self).inspect_err(|_| {
             (*self.service, *self.hosts) = (service, hosts);
-            self.others.iter_mut().zip(others).for_each(|((_, now), before)| **now = before);
+            self.others.iter_mut().zip(others).for_each(|((_, other), before)| **other = before);
             self.writer.events.truncate(events);
         })
     }
@@ -109,9 +112,9 @@ impl ServiceContext<'_> {
 
     pub(super) fn host_mut(&mut self, host: &HostId) -> Result<&mut HostService, Refusal> {
         let record = self.hosts.get_mut(host).filter(|record| record.departed.is_none());
-        let found =
+        let host_service =
             record.and_then(|record| Arc::make_mut(record).services.get_mut(self.name).map(Box::as_mut));
-        found.ok_or_else(|| Refusal::UnknownHost { host: host.clone() })
+        host_service.ok_or_else(|| Refusal::UnknownHost { host: host.clone() })
     }
 
     /// Every present host that declares the service.
@@ -121,13 +124,13 @@ impl ServiceContext<'_> {
     }
 
     pub(super) fn rollout(&self, id: RolloutId) -> Result<&Rollout, Refusal> {
-        let found = self.service.rollouts.get(&id).filter(|rollout| rollout.outcome().is_none());
-        found.map(|rollout| &**rollout).ok_or(Refusal::NoRollout)
+        let open = self.service.rollouts.get(&id).filter(|rollout| rollout.outcome().is_none());
+        open.map(|rollout| &**rollout).ok_or(Refusal::NoRollout)
     }
 
     pub(super) fn rollout_mut(&mut self, id: RolloutId) -> Result<&mut Rollout, Refusal> {
-        let found = self.service.rollouts.get_mut(&id).filter(|rollout| rollout.outcome().is_none());
-        found.map(Arc::make_mut).ok_or(Refusal::NoRollout)
+        let open = self.service.rollouts.get_mut(&id).filter(|rollout| rollout.outcome().is_none());
+        open.map(Arc::make_mut).ok_or(Refusal::NoRollout)
     }
 }
 

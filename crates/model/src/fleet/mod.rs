@@ -37,9 +37,9 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{
     access::{
-        bans::{Ban, Banned},
+        bans::{Ban, BanRecord},
         keyring::{KeyChange, Keyring},
-        signatures::{SIGNATURES_KEPT, Submitted},
+        signatures::{SIGNATURES_KEPT, Submission},
         tickets::{Ticket, Tickets},
     },
     assignment::{Assignment, ChangeGrant, MigrationGrant, ServiceAssignment, TaskStep},
@@ -51,7 +51,7 @@ pub use self::{
         recovery::{Predecessor, RebuildParams},
     },
     command::{
-        Act, Command, Evidence,
+        Command, Evidence, Mutation,
         operator::{Caller, Operator},
         precondition::Basis,
         rejection::Rejection,
@@ -62,13 +62,13 @@ pub use self::{
     },
     database::{
         BACKUPS_KEPT, Backup, Contract, Database, Downtime, Floor, History, Obstacle, Program, Recovery,
-        Restore, Task, Unfinished, WayBack,
+        Restore, RevertPath, Task, Unfinished,
     },
     event::{
-        Event, EventKind, Settled,
+        ChangeOutcome, Event, EventKind,
         outbox::{
-            Ending, MESSAGES_KEPT, Message, Outbox, OutboxChange, Problem, Queued, Stamp, Subscription,
-            Target,
+            EndedRollout, MESSAGES_KEPT, Message, Outbox, OutboxChange, Problem, QueuedMessage, Stamp,
+            Subscription, Target,
         },
         retention::{EVENTS_KEPT, FLAPS_KEPT},
     },
@@ -84,8 +84,8 @@ pub use self::{
     },
     rollout::{
         EXIT_HALTED, Outcome, Part, PartState, Rollout, RolloutKind, RolloutPhase, Timer,
-        channel::{CHANNELS_KEPT, ChannelReading, ChannelState, Found},
-        halt::{Halt, Halting},
+        channel::{CHANNELS_KEPT, ChannelReading, ChannelState, ResolvedContent},
+        halt::{Halt, HaltedPhase},
         provenance::Provenance,
         push::PushOptions,
         quarantine::Quarantine,
@@ -126,7 +126,8 @@ pub struct Fleet {
     /// The last events, oldest first.
     pub events: VecDeque<Arc<Event>>,
     /// The revision of the newest evicted event.
-    pub forgotten: Revision,
+    #[serde(rename = "forgotten")]
+    pub last_evicted: Revision,
     /// The clusters that this one was rebuilt from, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub predecessors: Vec<Predecessor>,
@@ -135,7 +136,8 @@ pub struct Fleet {
     pub has_adopted: bool,
     /// The lost cluster that is being restored to replace this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub gives_way: Option<ClusterId>,
+    #[serde(rename = "gives_way")]
+    pub replaced_by: Option<ClusterId>,
     #[serde(default, skip_serializing_if = "Keyring::is_empty")]
     pub keyring: Arc<Keyring>,
     /// Set while the fleet is frozen.
@@ -160,7 +162,7 @@ impl Fleet {
         }
         let mut writer = EventWriter::new(revision, self.incarnation, command.at);
         let reply = self.dispatch_once(command, &mut writer).unwrap_or_else(Reply::Refused);
-        let reply = if LEVEL_4 <= self.level { reply } else { reply.without_codes() };
+        let reply = if self.level >= LEVEL_4 { reply } else { reply.without_codes() };
         self.review_queues(&mut writer);
         self.propagate_joint_failures(&mut writer);
         self.append_events(writer);
@@ -170,35 +172,40 @@ impl Fleet {
 
     /// Consumes a signed call's ticket first, so that the forwarding agent cannot replay the call even if it is refused.
     fn dispatch_once(&mut self, command: &Command, writer: &mut EventWriter) -> Result<Reply, Refusal> {
-        let ticket = command.act.by().and_then(|by| by.caller.as_ref()?.ticket.as_ref());
+        let ticket = command.mutation.by().and_then(|by| by.caller.as_ref()?.ticket.as_ref());
         if let Some(ticket) = ticket.filter(|_| self.supports_keyring()) {
             self.calls.check("signed call", ticket)?;
-            Arc::make_mut(&mut self.calls).take(ticket.clone());
+            Arc::make_mut(&mut self.calls).mark_used(ticket.clone());
         }
-        self.dispatch(&command.proposer, &command.act, writer)
+        self.dispatch(&command.proposer, &command.mutation, writer)
     }
 
-    fn dispatch(&mut self, proposer: &str, act: &Act, writer: &mut EventWriter) -> Result<Reply, Refusal> {
-        match act {
-            Act::Enrol(enrolment) => self.enrol(enrolment, proposer, writer),
-            Act::Depart { host, evidence: Evidence::Removed(by) } => {
-                self.depart(host, &Evidence::Removed(self.recorded(by)), writer)
+    fn dispatch(
+        &mut self,
+        proposer: &str,
+        mutation: &Mutation,
+        writer: &mut EventWriter,
+    ) -> Result<Reply, Refusal> {
+        match mutation {
+            Mutation::Enrol(enrolment) => self.enrol(enrolment, proposer, writer),
+            Mutation::Depart { host, evidence: Evidence::Removed(by) } => {
+                self.depart(host, &Evidence::Removed(self.stored_operator(by)), writer)
             }
-            Act::Depart { host, evidence } => self.depart(host, evidence, writer),
-            Act::Silent { host } => self.mark_silent(host, writer),
-            Act::Report { host, service, report } => {
-                self.check_readable(act)?;
+            Mutation::Depart { host, evidence } => self.depart(host, evidence, writer),
+            Mutation::MarkSilent { host } => self.mark_silent(host, writer),
+            Mutation::Report { host, service, report } => {
+                self.check_readable(mutation)?;
                 self.prune_signature_errors(host, service, report);
                 self.context(service, writer)?.apply_report(host, report)
             }
-            Act::Plan { service, planned_at, steps } => {
+            Mutation::Plan { service, planned_at, steps } => {
                 self.context(service, writer)?.apply_plan(*planned_at, steps)
             }
-            Act::Ask { service, by, request } => {
+            Mutation::Request { service, by, request } => {
                 self.check_not_replaced()?;
-                self.check_readable(act)?;
+                self.check_readable(mutation)?;
                 let (basis, rights, by) =
-                    (by.basis, by.rights, Operator { basis: None, ..self.recorded(by) });
+                    (by.basis, by.rights, Operator { basis: None, ..self.stored_operator(by) });
                 self.check_approver(request, &by)?;
                 if let Request::Remove(removal) = request {
                     self.prepare_removal(service, removal)?;
@@ -210,31 +217,39 @@ impl Fleet {
                     .protect_partners(request, rights, |context| {
                         context.apply_request(&by, request, proposer)
                     })
-                    .map_err(|refusal| context.view().name_rollback(refusal))
+                    .map_err(|refusal| context.view().refine_busy_refusal(refusal))
             }
-            Act::DrainHost { host, services, by } => {
+            Mutation::DrainHost { host, services, by } => {
                 self.check_not_replaced()?;
-                self.check_readable(act)?;
-                self.drain_host(host, services, &self.recorded(by), writer)
+                self.check_readable(mutation)?;
+                self.drain_host(host, services, &self.stored_operator(by), writer)
             }
-            Act::Job { service, job, step } => {
+            Mutation::Job { service, job, step } => {
                 self.check_not_replaced()?;
-                self.check_readable(act)?;
+                self.check_readable(mutation)?;
                 self.context(service, writer)?.apply_job_step(job, step)
             }
-            Act::ParkHost { host } => {
-                self.check_readable(act)?;
+            Mutation::ParkHost { host } => {
+                self.check_readable(mutation)?;
                 self.park_host(host, writer)
             }
-            Act::GiveWay { to, by } => self.mark_for_replacement(to, by),
-            Act::Key(change) => self.change_key(change, writer),
-            Act::RequireTls { required, by } => self.require_tls(*required, by, writer),
-            Act::Ban { ban, by } => self.check_readable(act).and_then(|()| self.ban(ban, by, writer)),
-            Act::LiftBan { ban, by } => self.check_readable(act).map(|()| self.lift_ban(ban, by, writer)),
-            Act::Freeze { by } => self.check_readable(act).and_then(|()| self.begin_freeze(by, writer)),
-            Act::Thaw { by } => self.check_readable(act).map(|()| self.thaw(by, writer)),
-            Act::Outbox(change) => self.check_readable(act).map(|()| self.change_outbox(change, writer)),
-            Act::RaiseLevel { level } => self.raise_level(*level, writer),
+            Mutation::MarkReplaced { to, by } => self.mark_for_replacement(to, by),
+            Mutation::Key(change) => self.change_key(change, writer),
+            Mutation::RequireTls { required, by } => self.require_tls(*required, by, writer),
+            Mutation::Ban { ban, by } => {
+                self.check_readable(mutation).and_then(|()| self.ban(ban, by, writer))
+            }
+            Mutation::LiftBan { ban, by } => {
+                self.check_readable(mutation).map(|()| self.lift_ban(ban, by, writer))
+            }
+            Mutation::Freeze { by } => {
+                self.check_readable(mutation).and_then(|()| self.begin_freeze(by, writer))
+            }
+            Mutation::Thaw { by } => self.check_readable(mutation).map(|()| self.thaw(by, writer)),
+            Mutation::Outbox(change) => {
+                self.check_readable(mutation).map(|()| self.change_outbox(change, writer))
+            }
+            Mutation::RaiseLevel { level } => self.raise_level(*level, writer),
         }
     }
 
@@ -270,12 +285,15 @@ impl Fleet {
     /// How many hosts of `service` may be out now, with a percentage resolved.
     #[must_use]
     pub fn max_unavailable(&self, service: &ServiceName) -> u32 {
-        let counted = self.declaring(service).filter(|(_, here)| here.counts_toward_capacity()).count();
+        let counted = self
+            .hosts_declaring(service)
+            .filter(|(_, host_service)| host_service.counts_toward_capacity())
+            .count();
         self.services.get(service).map_or(1, |it| it.policy.unavailable_limit(counted))
     }
 
     /// The present hosts that declare `service`, each with its state for that service.
-    pub fn declaring<'a>(
+    pub fn hosts_declaring<'a>(
         &'a self,
         service: &'a ServiceName,
     ) -> impl Iterator<Item = (&'a HostId, &'a HostService)> {

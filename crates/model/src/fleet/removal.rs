@@ -22,7 +22,7 @@ pub struct RemovalRequest {
     pub deletes_data: bool,
 }
 
-/// The removal of a service from one host. It is forgotten once nothing is left there.
+/// The removal of a service from one host. The record is deleted once none of the service's files remain there.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Removal {
     /// The revision of the request.
@@ -82,7 +82,8 @@ impl Fleet {
         self.services.iter().filter(|(_, service)| !service.is_removed)
     }
 
-    /// Checks the hosts, and adds a record for a service that only a lost log knew, so that its files can be deleted.
+    /// Checks that the named hosts exist. Adds a record for an unknown service, which may date from a cluster whose log
+    /// was lost, so that its files can be deleted.
     pub(super) fn prepare_removal(
         &mut self,
         name: &ServiceName,
@@ -114,7 +115,7 @@ impl Fleet {
         let Some(record) = self.hosts.get(host) else { return BTreeSet::new() };
         let own = record.services.keys().filter_map(|name| self.services.get(name));
         let completed = own.flat_map(|service| &service.completed);
-        // Any host may have the first copy of an upload.
+        // Keep the targets of all services' open rollouts, because this host may have the only copy of an upload.
         let pushed = self.services.values().flat_map(Service::open_targets);
         let mut needed = self.releases_to_keep(&record.services);
         needed.extend(completed.chain(pushed).map(|release| release.id.clone()));
@@ -148,12 +149,13 @@ impl ServiceContext<'_> {
         self.emit(
             None,
             None,
-            EventKind::Asked { what: format!("remove from {scope}{data}"), by: by.clone() },
+            EventKind::OperatorAction { action: format!("remove from {scope}{data}"), by: by.clone() },
         );
         Ok(Reply::Done)
     }
 
-    /// Keeps the policy, the history, and everything that protects the database (P2, P6, P14).
+    /// Marks the service as removed, and clears its deployment state. Keeps the policy, the history, and everything
+    /// that protects the database (P2, P6, P14).
     fn clear_deployment(&mut self, by: &Operator) {
         let service = &mut *self.service;
         service.contract.take_if(|it| it.state == MigrationState::Never);
@@ -172,7 +174,8 @@ impl ServiceContext<'_> {
         service.is_restored = false;
     }
 
-    /// Partners would wait for a contract that no host can run.
+    /// Refuses the removal while a contract is pending and other services share the database. They would wait forever,
+    /// because no host could run the contract.
     fn check_no_contract(&self) -> Result<(), Rejection> {
         let partners = &self.service.database.partners;
         let is_awaited =

@@ -12,7 +12,7 @@ use crate::{
     fleet::{
         Adoption, ChannelState, Contract, Database, EventKind, HostService, Job, MigrationLock,
         MigrationState, Migrations, Operator, Quarantine, Refusal, Removal, Reply, Retreat, Rollout,
-        RolloutKind, RolloutPhase, Secrets, Submitted, context::ServiceContext,
+        RolloutKind, RolloutPhase, Secrets, Submission, context::ServiceContext,
     },
     policy::MigratePer,
 };
@@ -47,14 +47,15 @@ pub struct Service {
     pub channels: BTreeMap<String, ChannelState>,
     /// Signatures of the releases that are in use or have completed, oldest first.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub signatures: BTreeMap<ReleaseId, Arc<Vec<Submitted>>>,
+    pub signatures: BTreeMap<ReleaseId, Arc<Vec<Submission>>>,
     /// The git revisions of releases, which outlast the history of their pushes. Recorded from fleet level 5 on.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub git_revs: BTreeMap<ReleaseId, String>,
     /// The second ports on which an overlap has succeeded.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub overlapped: BTreeSet<u16>,
-    /// The rollout whose release failed beside the old one, but worked alone. Hosts with `beside_fallback` stop first since.
+    /// The rollout whose release failed beside the old one, but worked alone. While this is set, hosts with
+    /// `beside_fallback` stop the old release first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stops_first: Option<RolloutId>,
     /// The operator who stopped the service. No host runs it while this is set.
@@ -65,7 +66,8 @@ pub struct Service {
     /// The pending `bin/contract`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub contract: Option<Contract>,
-    /// For `@system`: the fleet level that an operator has allowed, although previous systems have older agents.
+    /// For `@system`: the fleet level that an operator has allowed, even though the systems that hosts would roll back
+    /// to contain agents that are too old for it.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub allowed_level: u32,
     /// The releases that the service has gone back from. Recorded from fleet level 4 on.
@@ -85,15 +87,15 @@ pub struct Service {
     /// An admin has removed the service, and no host has declared it since.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub is_removed: bool,
-    /// The application whose data a removal has left on the hosts. It counts until a release completes.
+    /// The application whose data stayed on the hosts when the service was removed. Relevant until a release completes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data_owner: Option<ApplicationName>,
-    /// The hosts that are to delete the service's files, or that have kept some.
+    /// After the service's removal: the hosts that must still delete its files, or that have kept some of them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub removals: BTreeMap<HostId, Removal>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub jobs: BTreeMap<JobName, Arc<Job>>,
-    /// The hosts that may be running jobs which a lost log granted.
+    /// The hosts that may still be running jobs whose grants were lost when the cluster was recovered.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub unreported_job_hosts: BTreeSet<HostId>,
 }
@@ -119,14 +121,14 @@ impl Service {
 
     /// Whether the service has neither a policy of its own nor a release.
     #[must_use]
-    pub fn takes_first_policy(&self) -> bool {
+    pub fn accepts_first_policy(&self) -> bool {
         let has_adopted_policy = self.adoption.as_ref().is_some_and(|it| !it.checkpoint.is_partial);
         self.policy == Policy::default() && self.rollouts.is_empty() && !has_adopted_policy
     }
 
     /// The releases that every host should have staged.
     #[must_use]
-    pub fn wanted(&self) -> Vec<&Release> {
+    pub fn wanted_releases(&self) -> Vec<&Release> {
         let active = self.active();
         let next = self.next().filter(|next| next.phase == RolloutPhase::Staging);
         let mut wanted: Vec<&Release> = Vec::new();
@@ -149,13 +151,13 @@ impl Service {
     }
 
     /// P9 and P23: whether the host has the release and its secrets.
-    pub(crate) fn is_staged(&self, host: &HostId, here: &HostService, release: &Release) -> bool {
-        here.staged.contains(&release.id) && self.secrets.check(host, here, release).is_ok()
+    pub(crate) fn is_staged(&self, host: &HostId, host_service: &HostService, release: &Release) -> bool {
+        host_service.staged.contains(&release.id) && self.secrets.check(host, host_service, release).is_ok()
     }
 
     /// Whether `release` migrates once per fleet or per host. Fixed by its first grant.
     pub(crate) fn migrates_per(&self, release: &Release) -> MigratePer {
-        self.migrations.get(&release.id).map_or(self.policy.migrate, |known| known.per)
+        self.migrations.get(&release.id).map_or(self.policy.migrate, |migrations| migrations.per)
     }
 
     /// The state of the migration of `release` that applies to `host`.
@@ -164,7 +166,9 @@ impl Service {
         if !release.migrates {
             return MigrationState::NotNeeded;
         }
-        self.migrations.get(&release.id).map_or(MigrationState::Never, |known| known.of(host).clone())
+        self.migrations
+            .get(&release.id)
+            .map_or(MigrationState::Never, |migrations| migrations.state_for(host).clone())
     }
 
     /// The rollout to use when a caller names none: the active one, or else the latest. If that undoes another rollout,
@@ -191,7 +195,7 @@ impl ServiceContext<'_> {
             self.disarm_changed(policy);
             self.service.policy = policy.clone();
             self.service.stops_first.take_if(|_| !policy.beside);
-            self.emit(None, None, EventKind::Asked { what: "new policy".into(), by: by.clone() });
+            self.emit(None, None, EventKind::OperatorAction { action: "new policy".into(), by: by.clone() });
             self.revoke_over_budget();
             self.recheck_first_grants();
         }

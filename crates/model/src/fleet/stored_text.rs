@@ -1,7 +1,7 @@
-//! The texts that `apply` stores for values that also have a message.
+//! The fixed texts that `apply` writes into the replicated state for refusals, bans and similar values.
 //!
-//! Voters of different releases must store the same bytes, so these texts never change. They repeat the messages on
-//! purpose: a message can then be reworded without a new fleet level.
+//! Voters of different releases must store the same bytes, so these texts never change, even where their wording is
+//! dated. They duplicate the `Display` messages on purpose, so that those can be reworded without a new fleet level.
 
 use super::{Ambiguity, Ban, Obstacle, Refusal, Rejection, Verdict};
 use crate::HostId;
@@ -61,6 +61,7 @@ pub(super) fn rejection_text(rejection: &Rejection) -> String {
         Rejection::TicketReused { kind } => format!("this {kind} was used before, and counts only once"),
         Rejection::HostBelowLevel { host, level } => format!("host {host} supports level {level} only"),
         Rejection::SystemBelowLevel => "a host may have to go back to a system with an older agent".into(),
+        // "Give way to" means that this cluster would be replaced by the other.
         Rejection::ClusterInUse { service, to } => {
             format!("{service} was rolled out in this cluster, which does not give way to {to}")
         }
@@ -125,6 +126,7 @@ pub(super) fn rejection_text(rejection: &Rejection) -> String {
         Rejection::NotAtStart { rollout } => format!("{rollout} is not at its start gates"),
         Rejection::AlarmNotArmed { alarm, rollout } => format!("alarm {alarm} is not armed for {rollout}"),
         Rejection::MigrationNeverStarted { release } => format!("no migration of {release} was ever started"),
+        // "A word" is an operator's verdict from `migration resolve`.
         Rejection::NothingToResolve { release } => format!("no migration of {release} waits for a word"),
         Rejection::LeaveAfterMigration => {
             "new hosts would start the old release on the migrated database; push a fix, or \
@@ -135,6 +137,7 @@ pub(super) fn rejection_text(rejection: &Rejection) -> String {
             "the restored database lacks the migration of {release}; use `deployinator abort \
              --leave --service {service}`, then push a release"
         ),
+        // "It" is the rollout.
         Rejection::CanContinue => "it can go on".into(),
         Rejection::HostsNotRestored => "not every host came back".into(),
         Rejection::NoHostChanged => "no host has changed".into(),

@@ -5,14 +5,14 @@ use std::{collections::BTreeMap, sync::Arc};
 use super::{Fleet, Freeze, Host, HostService, Rollout, Service, context::ServiceContext};
 use crate::{HostId, ServiceName};
 
-pub(super) type Named<'a> = (&'a ServiceName, &'a Service);
+pub(super) type NamedService<'a> = (&'a ServiceName, &'a Service);
 
 /// A read-only view of the fleet from one service.
 #[derive(Clone)]
 pub(crate) struct View<'a> {
     pub(crate) name: &'a ServiceName,
     pub(crate) service: &'a Service,
-    pub(super) all: Vec<Named<'a>>,
+    pub(super) all: Vec<NamedService<'a>>,
     pub(super) hosts: &'a BTreeMap<HostId, Arc<Host>>,
     pub(super) level: u32,
     pub(super) freeze: Option<&'a Freeze>,
@@ -34,7 +34,7 @@ impl Fleet {
 impl ServiceContext<'_> {
     pub(super) fn view(&self) -> View<'_> {
         let others = self.others.iter().map(|(name, service)| (*name, &**service));
-        let mut all: Vec<Named<'_>> = others.chain([(self.name, &*self.service)]).collect();
+        let mut all: Vec<NamedService<'_>> = others.chain([(self.name, &*self.service)]).collect();
         all.sort_by_key(|(name, _)| *name);
         View {
             name: self.name,
@@ -48,12 +48,12 @@ impl ServiceContext<'_> {
 }
 
 impl<'a> View<'a> {
-    pub(crate) fn named(&self, name: &ServiceName) -> Option<Named<'a>> {
+    pub(crate) fn find_service(&self, name: &ServiceName) -> Option<NamedService<'a>> {
         self.all.iter().copied().find(|(other, _)| *other == name)
     }
 
     /// This service and its partners.
-    pub(crate) fn sharing(&self) -> impl Iterator<Item = Named<'a>> {
+    pub(crate) fn database_services(&self) -> impl Iterator<Item = NamedService<'a>> {
         self.all
             .iter()
             .copied()
@@ -66,11 +66,15 @@ impl<'a> View<'a> {
     }
 
     pub(super) fn service_of(&self, rollout: &Rollout) -> &'a Service {
-        self.named(&rollout.service).map_or(self.service, |(_, service)| service)
+        self.find_service(&rollout.service).map_or(self.service, |(_, service)| service)
     }
 
     /// The service's hosts that are neither excluded nor drained.
-    pub(super) fn included(&self, name: &ServiceName) -> impl Iterator<Item = (&'a HostId, &'a HostService)> {
-        self.members(name).filter(|(_, here)| here.excluded.is_none() && here.parked.is_none())
+    pub(super) fn included_hosts(
+        &self,
+        name: &ServiceName,
+    ) -> impl Iterator<Item = (&'a HostId, &'a HostService)> {
+        self.members(name)
+            .filter(|(_, host_service)| host_service.excluded.is_none() && host_service.parked.is_none())
     }
 }

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, net::SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Former, FormingState, Gone, PeerState, Refusal, Roster, StateUuid, machine::Attempt};
+use super::{FormingMachine, FormingState, Gone, PeerState, Refusal, Roster, StateUuid, machine::Attempt};
 use crate::{
     ClusterId, HostId, Timestamp,
     advice::{Advice, Remedy, advice},
@@ -35,13 +35,15 @@ pub enum FormingHold {
         addresses: [SocketAddr; 2],
     },
     /// Two hosts use the same id, or one has lost its state directory.
-    #[error("{host} has answered from two state directories, {was} and {now}")]
+    #[error("{host} has answered from two state directories, {previous} and {current}")]
     DuplicateHost {
         host: HostId,
         /// The state directory in the roster or in an earlier response.
-        was: StateUuid,
+        #[serde(rename = "was")]
+        previous: StateUuid,
         /// The state directory in the latest message.
-        now: StateUuid,
+        #[serde(rename = "now")]
+        current: StateUuid,
     },
     /// A different host responds at a listed host's address.
     #[error("{answered} answers at the address of {listed}")]
@@ -96,7 +98,8 @@ pub enum FormingHold {
     TwoGroups([(HostId, ClusterId); 2]),
     /// This host was excluded, or reported as terminated.
     #[error("this host is left out: {why}")]
-    SetAside { why: Gone },
+    #[serde(rename = "set_aside")]
+    Excluded { why: Gone },
 }
 
 impl FormingHold {
@@ -110,10 +113,12 @@ impl FormingHold {
                 advice![format!("{needed} hosts are listed, or bootstrap_expect is lowered on all hosts")]
             }
             Self::NoAnswer { host, .. } => {
-                let by_itself = "the inventory reports it terminated, or enough other hosts time out waiting for it \
+                let other_conditions = "the inventory reports it terminated, or enough other hosts time out waiting for it \
                      (for the oldest host, only if all were launched together)";
                 advice![
-                    format!("{host} answers, {by_itself}. Start its agent; if it is permanently gone: "),
+                    format!(
+                        "{host} answers, {other_conditions}. Start its agent; if it is permanently gone: "
+                    ),
                     without(host)
                 ]
             }
@@ -151,7 +156,7 @@ impl FormingHold {
                     without(host)
                 ]
             }
-            Self::SetAside { .. } => advice!["the other hosts form a cluster, which this host then joins"],
+            Self::Excluded { .. } => advice!["the other hosts form a cluster, which this host then joins"],
         }
     }
 }
@@ -174,14 +179,14 @@ pub fn format_holds(holds: &[FormingHold]) -> Vec<(String, &FormingHold)> {
     }
     let others = holds.iter().filter(|hold| !matches!(hold, FormingHold::NoAnswer { .. }));
     let mut lines: Vec<(String, &FormingHold)> = others.map(|hold| (hold.to_string(), hold)).collect();
-    let names = some_of(silent.iter().map(|(_, host)| *host));
+    let names = abbreviate_names(silent.iter().map(|(_, host)| *host));
     lines.push((format!("{} hosts have not answered: {names}", silent.len()), silent[0].0));
     lines
 }
 
 /// Joins the first few names, followed by a count of the rest.
 #[must_use]
-pub fn some_of<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
+pub fn abbreviate_names<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
     let mut names = names.into_iter();
     let shown: Vec<&str> = names.by_ref().take(MAX_NAMES).collect();
     let shown = shown.join(", ");
@@ -191,11 +196,11 @@ pub fn some_of<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
     }
 }
 
-impl Former {
+impl FormingMachine {
     /// The current holds, most informative first. Empty once the host is a member.
     #[must_use]
     pub fn holds(&self) -> Vec<FormingHold> {
-        let mut holds = match &self.record.standing {
+        let mut holds = match &self.record.state {
             FormingState::Member { .. } => return Vec::new(),
             FormingState::Initialising(roster) => {
                 let problem = match &self.attempt {
@@ -211,19 +216,19 @@ impl Former {
             FormingState::Free => self.free_holds(),
         };
         holds.extend(self.joinable().map(|(cluster, _)| FormingHold::Joining { cluster }));
-        let own = |(host, cluster): (&HostId, &ClusterId)| (host.clone(), cluster.clone());
-        if let Some(first) = self.groups().next()
-            && let Some(other) = self.groups().find(|(_, cluster)| *cluster != first.1)
+        let to_owned = |(host, cluster): (&HostId, &ClusterId)| (host.clone(), cluster.clone());
+        if let Some(first) = self.reported_clusters().next()
+            && let Some(other) = self.reported_clusters().find(|(_, cluster)| *cluster != first.1)
         {
-            holds.push(FormingHold::TwoGroups([own(first), own(other)]));
+            holds.push(FormingHold::TwoGroups([to_owned(first), to_owned(other)]));
         }
-        holds.extend(self.heard.iter().filter_map(|(host, heard)| heard.hold(host)));
+        holds.extend(self.peer_states.iter().filter_map(|(host, peer)| peer.hold(host)));
         holds.extend(
             self.silent
                 .iter()
                 .map(|(host, since)| FormingHold::NoAnswer { host: host.clone(), since: *since }),
         );
-        if let Some((host, why)) = &self.disagreed {
+        if let Some((host, why)) = &self.last_refusal {
             holds.push(FormingHold::Disagrees { host: host.clone(), why: why.clone() });
         }
         holds
@@ -234,14 +239,14 @@ impl Former {
         if !self.is_voter() {
             return vec![FormingHold::WaitingForVoters { cluster }];
         }
-        let oldest = roster.voters().next().map(|seat| seat.identity.host.clone());
+        let oldest = roster.voters().next().map(|member| member.identity.host.clone());
         let head_start = |(until, oldest)| FormingHold::HeadStart { oldest, cluster, until };
         self.head_start_ends().zip(oldest).map(head_start).into_iter().collect()
     }
 
     fn free_holds(&self) -> Vec<FormingHold> {
         if let Some(why) = self.record.gone.get(&self.me.host) {
-            return vec![FormingHold::SetAside { why: why.clone() }];
+            return vec![FormingHold::Excluded { why: why.clone() }];
         }
         let mut holds = Vec::new();
         if !self.known.contains_key(&self.me.host) {
@@ -253,11 +258,11 @@ impl Former {
                 needed: self.min_roster_size(),
             });
         }
-        let twice = |(host, at): (&HostId, &[SocketAddr; 2])| FormingHold::ListedTwice {
+        let listed_twice = |(host, addresses): (&HostId, &[SocketAddr; 2])| FormingHold::ListedTwice {
             host: host.clone(),
-            addresses: *at,
+            addresses: *addresses,
         };
-        holds.extend(self.doubled.iter().map(twice));
+        holds.extend(self.duplicates.iter().map(listed_twice));
         holds.extend(self.shared_states());
         holds.extend(self.head_start_ends().map(|until| FormingHold::WaitingForProposal { until }));
         holds
@@ -266,8 +271,8 @@ impl Former {
     fn shared_states(&self) -> Vec<FormingHold> {
         let mut owners = BTreeMap::from([(self.me.state, &self.me.host)]);
         let mut holds = Vec::new();
-        for (host, heard) in &self.heard {
-            let PeerState::NoGroup { state, .. } = heard else { continue };
+        for (host, peer) in &self.peer_states {
+            let PeerState::NoGroup { state, .. } = peer else { continue };
             if let Some(other) = owners.insert(*state, host).filter(|other| *other != host) {
                 holds.push(FormingHold::SharedState { hosts: [other.clone(), host.clone()], state: *state });
             }
@@ -283,7 +288,9 @@ impl PeerState {
             Self::NoGroup { agreed: Some(cluster), .. } => {
                 Some(FormingHold::Bound { host, cluster: cluster.clone() })
             }
-            Self::Stranger { was, now } => Some(FormingHold::DuplicateHost { host, was: *was, now: *now }),
+            Self::StateDirChanged { previous, current } => {
+                Some(FormingHold::DuplicateHost { host, previous: *previous, current: *current })
+            }
             Self::Misnamed { answered } => {
                 Some(FormingHold::Misnamed { listed: host, answered: answered.clone() })
             }

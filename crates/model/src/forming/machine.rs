@@ -10,7 +10,8 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Answer, Ask, FormingState, Gone, Identity, Listing, PeerState, Question, Record, Refusal, Roster,
+    FormingState, Gone, Identity, Listing, PeerState, Record, Refusal, RequestBody, RequestMessage,
+    ResponseMessage, Roster,
 };
 use crate::{ClusterId, HostId, Timestamp};
 
@@ -26,10 +27,12 @@ pub struct Options {
     pub head_start: Duration,
     /// How long to wait for an unresponsive host if enough others respond. With `None`, this host waits indefinitely
     /// and refuses rosters that omit a host, as older agents do.
-    pub patience: Option<Duration>,
-    /// The largest difference in [`Listing::launched`] between hosts that count as launched together. Such hosts are
-    /// assumed not to have formed a cluster alone. `None` if `launched` is only an order.
-    pub together: Option<u64>,
+    #[serde(rename = "patience")]
+    pub peer_timeout: Option<Duration>,
+    /// The largest difference in [`Listing::launched`] between hosts that count as launched together. None of those
+    /// hosts is assumed to have had time to form a cluster alone. `None` if `launched` is a rank rather than a time.
+    #[serde(rename = "together")]
+    pub launch_window: Option<u64>,
 }
 
 /// An input to the forming state machine.
@@ -39,13 +42,20 @@ pub enum Event {
     /// The inventory returned a host list. Hosts missing from it do not count as gone.
     Listed(Vec<Listing>),
     /// A peer sent a request. Produces one [`Effect::Reply`].
-    Asked(Ask),
+    #[serde(rename = "asked")]
+    Request(RequestMessage),
     /// A response arrived for a request to `to`.
-    Answered { to: HostId, answer: Answer },
-    /// A Raft message arrived. The caller may deliver it only if [`Former::cluster`] returns that cluster after the
-    /// effects have been performed.
-    Contacted { cluster: ClusterId, from: HostId },
-    /// [`Former::deadline`] has passed.
+    #[serde(rename = "answered")]
+    Response {
+        to: HostId,
+        #[serde(rename = "answer")]
+        response: ResponseMessage,
+    },
+    /// A Raft message arrived. The caller may deliver it only if [`FormingMachine::cluster`] returns that cluster after
+    /// the effects have been performed.
+    #[serde(rename = "contacted")]
+    RaftMessage { cluster: ClusterId, from: HostId },
+    /// [`FormingMachine::deadline`] has passed.
     DeadlinePassed,
     /// [`Effect::Initialise`] succeeded, now or earlier, so the cluster exists on this host's disk.
     Initialised { cluster: ClusterId },
@@ -65,9 +75,15 @@ pub enum Effect {
     /// Replace the stored record.
     Persist(Record),
     /// Respond to the request in the current event.
-    Reply(Answer),
+    Reply(ResponseMessage),
     /// Send a request to a peer. A timeout or an error produces no event.
-    Ask { to: HostId, address: SocketAddr, ask: Ask },
+    #[serde(rename = "ask")]
+    Send {
+        to: HostId,
+        address: SocketAddr,
+        #[serde(rename = "ask")]
+        request: RequestMessage,
+    },
     /// Initialise the cluster with exactly this roster's voters. Safe to repeat, here or on other voters. If the
     /// cluster already exists, the result is also [`Event::Initialised`].
     Initialise(Roster),
@@ -78,13 +94,13 @@ pub enum Effect {
         via: BTreeMap<HostId, SocketAddr>,
     },
     /// The event was refused and changed nothing.
-    Refuse(Refused),
+    Refuse(EventError),
 }
 
 /// Why an event was refused.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
-pub enum Refused {
+pub enum EventError {
     /// This host already has a cluster.
     #[error("this host is already in cluster {cluster}")]
     InGroup { cluster: ClusterId },
@@ -110,7 +126,7 @@ pub enum Refused {
 
 /// One host's forming state machine. After a crash, it is rebuilt from its [`Record`].
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Former {
+pub struct FormingMachine {
     pub(super) me: Identity,
     pub(super) options: Options,
     pub(super) record: Record,
@@ -118,17 +134,22 @@ pub struct Former {
     /// that are gone are removed.
     pub(super) known: BTreeMap<HostId, Listing>,
     /// Hosts that appear twice in the latest list, with two of their addresses.
-    pub(super) doubled: BTreeMap<HostId, [SocketAddr; 2]>,
+    #[serde(rename = "doubled")]
+    pub(super) duplicates: BTreeMap<HostId, [SocketAddr; 2]>,
     /// Each peer's latest response that is still relevant.
-    pub(super) heard: BTreeMap<HostId, PeerState>,
+    #[serde(rename = "heard")]
+    pub(super) peer_states: BTreeMap<HostId, PeerState>,
     /// The time of the first unanswered request to each peer.
     pub(super) silent: BTreeMap<HostId, Timestamp>,
     /// The time of the last request to each peer in the current state.
-    pub(super) asked: BTreeMap<HostId, Timestamp>,
+    #[serde(rename = "asked")]
+    pub(super) last_request: BTreeMap<HostId, Timestamp>,
     /// The refusal that ended the last roster, for display as a hold.
-    pub(super) disagreed: Option<(HostId, Refusal)>,
+    #[serde(rename = "disagreed")]
+    pub(super) last_refusal: Option<(HostId, Refusal)>,
     /// When this host became ready to propose or initialise. Older hosts' head starts count from this time.
-    pub(super) ready: Option<Timestamp>,
+    #[serde(rename = "ready")]
+    pub(super) ready_at: Option<Timestamp>,
     /// The time of the last state transition.
     pub(super) since: Timestamp,
     /// The time of the next poll or initialisation attempt.
@@ -148,23 +169,23 @@ pub(super) enum Attempt {
     },
 }
 
-impl Former {
+impl FormingMachine {
     /// Creates the machine from the stored record, or from [`Record::default`] on the first start.
     #[must_use]
     pub fn new(me: Identity, options: Options, record: Record, now: Timestamp) -> Self {
-        let seats = record.bound().into_iter().flat_map(Roster::listings);
-        let known = seats.filter(|seat| !record.gone.contains_key(&seat.host));
+        let listings = record.bound_roster().into_iter().flat_map(Roster::listings);
+        let known = listings.filter(|listing| !record.gone.contains_key(&listing.host));
         Self {
-            known: known.map(|seat| (seat.host.clone(), seat)).collect(),
+            known: known.map(|listing| (listing.host.clone(), listing)).collect(),
             me,
             options,
             record,
-            doubled: BTreeMap::new(),
-            heard: BTreeMap::new(),
+            duplicates: BTreeMap::new(),
+            peer_states: BTreeMap::new(),
             silent: BTreeMap::new(),
-            asked: BTreeMap::new(),
-            disagreed: None,
-            ready: None,
+            last_request: BTreeMap::new(),
+            last_refusal: None,
+            ready_at: None,
             since: now,
             due: now,
             attempt: Attempt::NotBegun,
@@ -174,15 +195,15 @@ impl Former {
     /// Normalises the state for a model checker that lets any time pass between events, so that equivalent states
     /// compare equal. Resets the clock to one retry before the next poll, and drops scheduling and diagnostic data.
     #[must_use]
-    pub fn timeless(mut self) -> Self {
+    pub fn without_timestamps(mut self) -> Self {
         self.due = Timestamp(0) + self.options.retry;
-        self.ready = self.ready.map(|_| Timestamp(0));
+        self.ready_at = self.ready_at.map(|_| Timestamp(0));
         self.since = Timestamp(0);
-        self.asked.clear();
-        let counts = self.record.standing == FormingState::Free;
-        self.silent.retain(|host, _| counts && !self.heard.contains_key(host));
+        self.last_request.clear();
+        let tracks_silence = self.record.state == FormingState::Free;
+        self.silent.retain(|host, _| tracks_silence && !self.peer_states.contains_key(host));
         self.silent.values_mut().for_each(|since| *since = Timestamp(0));
-        self.disagreed = None;
+        self.last_refusal = None;
         self
     }
 
@@ -202,7 +223,7 @@ impl Former {
     /// When [`Event::DeadlinePassed`] is due. Always `None` once the host is a member.
     #[must_use]
     pub fn deadline(&self) -> Option<Timestamp> {
-        match (&self.record.standing, &self.attempt) {
+        match (&self.record.state, &self.attempt) {
             (FormingState::Member { .. }, _) | (FormingState::Initialising(_), Attempt::Running) => None,
             (FormingState::Initialising(_), _) => Some(self.due),
             _ => Some(self.head_start_ends().map_or(self.due, |ends| ends.min(self.due))),
@@ -214,7 +235,7 @@ impl Former {
     pub fn handle(&mut self, event: Event, now: Timestamp) -> Vec<Effect> {
         let before = self.record.clone();
         let mut effects = self.dispatch(event, now);
-        effects.extend(self.settle(now));
+        effects.extend(self.advance(now));
         if self.record != before {
             effects.insert(0, Effect::Persist(self.record.clone()));
         }
@@ -227,9 +248,9 @@ impl Former {
                 self.handle_inventory(listings, now);
                 Ok(())
             }
-            Event::Asked(ask) => return vec![Effect::Reply(self.handle_request(ask, now))],
-            Event::Answered { to, answer } => self.handle_response(&to, answer, now),
-            Event::Contacted { cluster, from } => self.handle_raft_message(&cluster, &from, now),
+            Event::Request(request) => return vec![Effect::Reply(self.handle_request(request, now))],
+            Event::Response { to, response } => self.handle_response(&to, response, now),
+            Event::RaftMessage { cluster, from } => self.handle_raft_message(&cluster, &from, now),
             Event::DeadlinePassed => Ok(()),
             Event::Initialised { cluster } => self.initialised(cluster),
             Event::InitialiseFailed { problem } => self.initialise_failed(problem, now),
@@ -239,27 +260,27 @@ impl Former {
         result.err().map(Effect::Refuse).into_iter().collect()
     }
 
-    fn initialised(&mut self, cluster: ClusterId) -> Result<(), Refused> {
-        match &self.record.standing {
-            FormingState::Member { cluster: mine } if *mine == cluster => Ok(()),
+    fn initialised(&mut self, cluster: ClusterId) -> Result<(), EventError> {
+        match &self.record.state {
+            FormingState::Member { cluster: current } if *current == cluster => Ok(()),
             FormingState::Initialising(roster) if roster.cluster == cluster => {
                 self.become_member(cluster);
                 Ok(())
             }
-            _ => Err(Refused::NotBegun { cluster }),
+            _ => Err(EventError::NotBegun { cluster }),
         }
     }
 
-    fn initialise_failed(&mut self, problem: String, now: Timestamp) -> Result<(), Refused> {
-        if !matches!(self.record.standing, FormingState::Initialising(_)) {
-            return Err(Refused::NotInitialising);
+    fn initialise_failed(&mut self, problem: String, now: Timestamp) -> Result<(), EventError> {
+        if !matches!(self.record.state, FormingState::Initialising(_)) {
+            return Err(EventError::NotInitialising);
         }
         self.attempt = Attempt::Failed { problem };
         self.due = now + self.options.retry;
         Ok(())
     }
 
-    fn joined(&mut self, cluster: ClusterId) -> Result<(), Refused> {
+    fn joined(&mut self, cluster: ClusterId) -> Result<(), EventError> {
         if self.cluster() == Some(&cluster) {
             return Ok(());
         }
@@ -268,23 +289,28 @@ impl Former {
                 self.become_member(cluster);
                 Ok(())
             }
-            _ => Err(Refused::NotBegun { cluster }),
+            _ => Err(EventError::NotBegun { cluster }),
         }
     }
 
-    fn bootstrap(&mut self, without: &BTreeSet<HostId>, reason: &str, now: Timestamp) -> Result<(), Refused> {
+    fn bootstrap(
+        &mut self,
+        without: &BTreeSet<HostId>,
+        reason: &str,
+        now: Timestamp,
+    ) -> Result<(), EventError> {
         if let Some(cluster) = self.cluster() {
-            return Err(Refused::InGroup { cluster: cluster.clone() });
+            return Err(EventError::InGroup { cluster: cluster.clone() });
         }
         if without.contains(&self.me.host) {
-            return Err(Refused::ExcludesItself { host: self.me.host.clone() });
+            return Err(EventError::ExcludesItself { host: self.me.host.clone() });
         }
         if !without.is_empty() && reason.trim().is_empty() {
-            return Err(Refused::NoReason);
+            return Err(EventError::NoReason);
         }
-        let knows = |host: &HostId| self.known.contains_key(host) || self.record.gone.contains_key(host);
-        if let Some(host) = without.iter().find(|host| !knows(host)) {
-            return Err(Refused::UnknownHost { host: host.clone() });
+        let is_known = |host: &HostId| self.known.contains_key(host) || self.record.gone.contains_key(host);
+        if let Some(host) = without.iter().find(|host| !is_known(host)) {
+            return Err(EventError::UnknownHost { host: host.clone() });
         }
         let excluded = Gone::Excluded { reason: reason.to_owned() };
         self.set_gone(without.iter().map(|host| (host.clone(), excluded.clone())).collect(), now);
@@ -293,7 +319,7 @@ impl Former {
     }
 
     /// Builds a request with this host's identity and the hosts that it knows are gone.
-    pub(super) fn question(&self, question: Question) -> Ask {
-        Ask { from: self.me.clone(), gone: self.record.gone.clone(), question }
+    pub(super) fn request_message(&self, body: RequestBody) -> RequestMessage {
+        RequestMessage { from: self.me.clone(), gone: self.record.gone.clone(), question: body }
     }
 }

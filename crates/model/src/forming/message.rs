@@ -23,17 +23,17 @@ pub struct Listing {
 
 /// A request from one host to another.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Ask {
+pub struct RequestMessage {
     pub from: Identity,
     /// The hosts that the sender knows are gone. The receiver persists them before it responds.
     pub gone: BTreeMap<HostId, Gone>,
-    pub question: Question,
+    pub question: RequestBody,
 }
 
 /// The body of a request.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Question {
+pub enum RequestBody {
     /// Asks whether the receiver has a cluster.
     Group,
     /// Asks the receiver to agree to this roster.
@@ -48,17 +48,18 @@ pub enum Question {
 
 /// A response. Any promise in it is persisted before it is sent.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Answer {
+pub struct ResponseMessage {
     pub from: Identity,
     /// The hosts that the sender knows are gone, and whose messages it ignores from now on.
     pub gone: BTreeMap<HostId, Gone>,
-    pub said: Said,
+    #[serde(rename = "said")]
+    pub body: ResponseBody,
 }
 
 /// The body of a response.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Said {
+pub enum ResponseBody {
     /// The host has no cluster.
     NoGroup {
         /// The highest round that the host has agreed to or permanently refused.

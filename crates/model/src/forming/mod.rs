@@ -1,8 +1,9 @@
 //! Forms a new cluster: agrees on its hosts and voters, and prevents a second cluster from forming.
 //!
-//! Every host runs a [`Former`] until it belongs to a cluster (a Raft *group*). Hosts poll each other ([`Ask`]), and
-//! persist each promise ([`Record`]) before they send it ([`Answer`]). The cluster starts only when every host of a
-//! [`Roster`] has agreed. The `quorum` module decides when a roster may omit unresponsive hosts.
+//! Every host runs a [`FormingMachine`] until it belongs to a cluster (a Raft *group*). Hosts poll each other
+//! ([`RequestMessage`]), and persist each promise ([`Record`]) before they send it ([`ResponseMessage`]). The cluster
+//! starts only when every host of a [`Roster`] has agreed. The `quorum` module decides when a roster may omit
+//! unresponsive hosts.
 //!
 //! Guarantees: two clusters never form from rosters that share a host, unless that host was terminated or excluded by
 //! an operator. This holds despite reordered, delayed, lost or duplicated messages, crashes between any two effects,
@@ -29,10 +30,10 @@ mod voters;
 
 use peers::PeerState;
 
-pub use hold::{FormingHold, format_holds, some_of};
-pub use machine::{Effect, Event, Former, Options, Refused};
-pub use message::{Answer, Ask, Listing, Question, Refusal, Said};
+pub use hold::{FormingHold, abbreviate_names, format_holds};
+pub use machine::{Effect, Event, EventError, FormingMachine, Options};
+pub use message::{Listing, Refusal, RequestBody, RequestMessage, ResponseBody, ResponseMessage};
 pub use record::{FormingState, Gone, Record};
-pub use roster::{Identity, InvalidStateUuid, Malformed, Roster, Seat, StateUuid};
+pub use roster::{Identity, InvalidStateUuid, Malformed, Roster, RosterMember, StateUuid};
 pub use succession::{Lineage, Succession};
 pub use voters::{Candidate, choose_voters, replace_leaving_voters, voters_wanted};

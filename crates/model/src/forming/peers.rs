@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Answer, Former, FormingState, Gone, Listing, Refusal, Refused, Said, StateUuid};
+use super::{
+    EventError, FormingMachine, FormingState, Gone, Listing, Refusal, ResponseBody, ResponseMessage,
+    StateUuid,
+};
 use crate::{ClusterId, HostId, Timestamp};
 
 /// A peer's state, according to its latest relevant response.
@@ -22,12 +25,18 @@ pub(super) enum PeerState {
     /// The peer will never start the roster that this host is withdrawing from.
     Withdrawn,
     /// The peer's state directory has changed.
-    Stranger { was: StateUuid, now: StateUuid },
+    #[serde(rename = "stranger")]
+    StateDirChanged {
+        #[serde(rename = "was")]
+        previous: StateUuid,
+        #[serde(rename = "now")]
+        current: StateUuid,
+    },
     /// A different host responded at the peer's address.
     Misnamed { answered: HostId },
 }
 
-impl Former {
+impl FormingMachine {
     /// Merges an inventory list. A host is never removed just because the list omits it.
     pub(super) fn handle_inventory(&mut self, listings: Vec<Listing>, now: Timestamp) {
         if self.cluster().is_some() {
@@ -35,23 +44,23 @@ impl Former {
         }
         let (terminated, present): (Vec<_>, Vec<_>) = listings.into_iter().partition(|l| l.terminated);
         self.set_gone(terminated.into_iter().map(|l| (l.host, Gone::Terminated)).collect(), now);
-        let mut seen: BTreeMap<HostId, Listing> = BTreeMap::new();
+        let mut listed: BTreeMap<HostId, Listing> = BTreeMap::new();
         if !present.is_empty() {
-            self.doubled.clear();
+            self.duplicates.clear();
         }
         for listing in present {
-            if let Some(other) = seen.get(&listing.host).filter(|other| other.address != listing.address) {
-                self.doubled.insert(listing.host.clone(), [other.address, listing.address]);
+            if let Some(other) = listed.get(&listing.host).filter(|other| other.address != listing.address) {
+                self.duplicates.insert(listing.host.clone(), [other.address, listing.address]);
             } else {
-                seen.insert(listing.host.clone(), listing);
+                listed.insert(listing.host.clone(), listing);
             }
         }
         for (host, known) in &mut self.known {
-            if let Some(listing) = seen.remove(host) {
+            if let Some(listing) = listed.remove(host) {
                 *known = listing;
             }
         }
-        self.add_hosts(seen.into_values(), now);
+        self.add_hosts(listed.into_values(), now);
     }
 
     /// Adds unknown hosts that are not gone, and schedules an immediate poll. Existing entries are kept, because this
@@ -60,7 +69,7 @@ impl Former {
         for listing in listings {
             if !self.record.gone.contains_key(&listing.host) && !self.known.contains_key(&listing.host) {
                 self.known.insert(listing.host.clone(), listing);
-                self.ready = None;
+                self.ready_at = None;
                 self.due = now;
             }
         }
@@ -75,10 +84,10 @@ impl Former {
             }
             self.known.remove(&host);
             self.silent.remove(&host);
-            self.heard.remove(&host);
-            self.heard.retain(|_, heard| *heard != PeerState::Withdrawn);
+            self.peer_states.remove(&host);
+            self.peer_states.retain(|_, peer_state| *peer_state != PeerState::Withdrawn);
             self.record.gone.insert(host, why);
-            self.ready = None;
+            self.ready_at = None;
             self.due = now;
         }
     }
@@ -86,70 +95,79 @@ impl Former {
     pub(super) fn handle_response(
         &mut self,
         to: &HostId,
-        answer: Answer,
+        response: ResponseMessage,
         now: Timestamp,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), EventError> {
         if self.cluster().is_some() {
             return Ok(());
         }
         self.check_not_gone(to)?;
-        self.set_gone(answer.gone.clone(), now);
+        self.set_gone(response.gone.clone(), now);
         self.check_not_gone(to)?;
         self.silent.remove(to);
-        if answer.from.host != *to {
-            self.heard.insert(to.clone(), PeerState::Misnamed { answered: answer.from.host });
+        if response.from.host != *to {
+            self.peer_states.insert(to.clone(), PeerState::Misnamed { answered: response.from.host });
             return Ok(());
         }
-        if self.detect_changed_state_dir(to, answer.from.state) {
+        if self.detect_changed_state_dir(to, response.from.state) {
             return Ok(());
         }
-        self.record_response(to, answer, now);
+        self.record_response(to, response, now);
         Ok(())
     }
 
     /// Refuses messages from a host that is gone.
-    pub(super) fn check_not_gone(&self, host: &HostId) -> Result<(), Refused> {
+    pub(super) fn check_not_gone(&self, host: &HostId) -> Result<(), EventError> {
         match self.record.gone.get(host) {
-            Some(why) => Err(Refused::IsGone { host: host.clone(), why: why.clone() }),
+            Some(why) => Err(EventError::IsGone { host: host.clone(), why: why.clone() }),
             None => Ok(()),
         }
     }
 
     /// Detects and records a state directory that differs from the one in the roster or in the host's last response.
-    pub(super) fn detect_changed_state_dir(&mut self, host: &HostId, now: StateUuid) -> bool {
-        let seated = self.record.bound().and_then(|roster| roster.seat(host)).map(|seat| seat.identity.state);
-        let was = match (seated, self.heard.get(host)) {
+    pub(super) fn detect_changed_state_dir(&mut self, host: &HostId, current: StateUuid) -> bool {
+        let in_roster = self
+            .record
+            .bound_roster()
+            .and_then(|roster| roster.member(host))
+            .map(|member| member.identity.state);
+        let previous = match (in_roster, self.peer_states.get(host)) {
             (Some(state), _) => Some(state),
-            (None, Some(PeerState::NoGroup { state, .. } | PeerState::Stranger { now: state, .. })) => {
-                Some(*state)
-            }
+            (
+                None,
+                Some(PeerState::NoGroup { state, .. } | PeerState::StateDirChanged { current: state, .. }),
+            ) => Some(*state),
             (None, _) => None,
         };
-        let Some(was) = was.filter(|was| *was != now) else { return false };
-        self.heard.insert(host.clone(), PeerState::Stranger { was, now });
+        let Some(previous) = previous.filter(|previous| *previous != current) else { return false };
+        self.peer_states.insert(host.clone(), PeerState::StateDirChanged { previous, current });
         true
     }
 
     /// Records a response that matches the current state, and drops stale ones.
-    fn record_response(&mut self, from: &HostId, answer: Answer, now: Timestamp) {
-        let knows_gone = self.record.bound().is_none_or(|roster| {
-            self.record.gone_from(roster).iter().all(|host| answer.gone.contains_key(*host))
+    fn record_response(&mut self, from: &HostId, response: ResponseMessage, now: Timestamp) {
+        let knows_gone = self.record.bound_roster().is_none_or(|roster| {
+            self.record.gone_from(roster).iter().all(|host| response.gone.contains_key(*host))
         });
-        let heard = match (&self.record.standing, answer.said) {
-            (_, Said::Group { cluster }) => {
-                let heard = PeerState::Group { cluster };
-                if self.heard.get(from) != Some(&heard) {
+        let peer_state = match (&self.record.state, response.body) {
+            (_, ResponseBody::Group { cluster }) => {
+                let peer_state = PeerState::Group { cluster };
+                if self.peer_states.get(from) != Some(&peer_state) {
                     self.due = now;
                 }
-                heard
+                peer_state
             }
-            (FormingState::Free, Said::NoGroup { round, agreed }) => {
-                PeerState::NoGroup { state: answer.from.state, round, agreed }
+            (FormingState::Free, ResponseBody::NoGroup { round, agreed }) => {
+                PeerState::NoGroup { state: response.from.state, round, agreed }
             }
-            (FormingState::Agreed(mine), Said::Agreed { cluster }) if mine.cluster == cluster => {
+            (FormingState::Agreed(own_roster), ResponseBody::Agreed { cluster })
+                if own_roster.cluster == cluster =>
+            {
                 PeerState::Agreed
             }
-            (FormingState::Agreed(mine), Said::Refused { cluster, why }) if mine.cluster == cluster => {
+            (FormingState::Agreed(own_roster), ResponseBody::Refused { cluster, why })
+                if own_roster.cluster == cluster =>
+            {
                 if let Refusal::LeavesOut(hosts) = &why {
                     // Restart the timeout of the omitted hosts, because the peer would refuse an immediate retry too.
                     for host in hosts {
@@ -157,22 +175,22 @@ impl Former {
                     }
                     self.add_hosts(hosts.clone().into_iter(), now);
                 }
-                self.disagreed = Some((from.clone(), why.clone()));
+                self.last_refusal = Some((from.clone(), why.clone()));
                 PeerState::Refused(why)
             }
-            (FormingState::Withdrawn(mine), Said::Withdrawn { cluster })
-                if mine.cluster == cluster && knows_gone =>
+            (FormingState::Withdrawn(own_roster), ResponseBody::Withdrawn { cluster })
+                if own_roster.cluster == cluster && knows_gone =>
             {
                 PeerState::Withdrawn
             }
             _ => return,
         };
-        self.heard.insert(from.clone(), heard);
+        self.peer_states.insert(from.clone(), peer_state);
     }
 
     /// The clusters that peers have reported.
-    pub(super) fn groups(&self) -> impl Iterator<Item = (&HostId, &ClusterId)> {
-        self.heard.iter().filter_map(|(host, heard)| match heard {
+    pub(super) fn reported_clusters(&self) -> impl Iterator<Item = (&HostId, &ClusterId)> {
+        self.peer_states.iter().filter_map(|(host, peer_state)| match peer_state {
             PeerState::Group { cluster } => Some((host, cluster)),
             _ => None,
         })

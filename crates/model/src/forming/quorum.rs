@@ -15,27 +15,27 @@
 //! omits a known host, so with them every host must respond.
 //!
 //! A second cluster can still form in two cases, both only if no member of the first responds for
-//! [`Options::patience`](super::Options::patience):
+//! [`Options::peer_timeout`](super::Options::peer_timeout):
 //!
 //! 1. A majority of the hosts, including the oldest, have had their disks wiped.
 //!
 //! 2. Hosts with a higher `bootstrap_expect` were added to a single-host cluster within
-//!    [`Options::together`](super::Options::together) of its launch.
+//!    [`Options::launch_window`](super::Options::launch_window) of its launch.
 
 use std::time::Duration;
 
-use super::{Former, Roster};
+use super::{FormingMachine, Roster};
 use crate::{HostId, Timestamp};
 
-impl Former {
+impl FormingMachine {
     /// Whether a host has been unresponsive for long enough to be omitted.
     pub(super) fn has_timed_out(&self, host: &HostId, now: Timestamp) -> bool {
-        self.options.patience.is_some_and(|patience| self.is_silent_for(patience, host, now))
+        self.options.peer_timeout.is_some_and(|timeout| self.is_silent_for(timeout, host, now))
     }
 
     /// Whether a host may have gone down since it responded. A roster that included it could be neither started nor withdrawn.
     pub(super) fn is_suspect(&self, host: &HostId, now: Timestamp) -> bool {
-        self.options.patience.is_some_and(|patience| self.is_silent_for(patience / 2, host, now))
+        self.options.peer_timeout.is_some_and(|timeout| self.is_silent_for(timeout / 2, host, now))
     }
 
     /// Whether a request to the host has been unanswered for at least `time`.
@@ -46,12 +46,12 @@ impl Former {
     /// Whether a roster meets the conditions for omitting known hosts.
     pub(super) fn may_omit_hosts(&self, roster: &Roster) -> bool {
         let expected = self.options.expected.get();
-        let ever = self.known.len() + self.record.gone.len();
-        let expects_majority = ever < 2 * expected;
-        let has_enough = expected <= roster.seats.len();
+        let total_hosts = self.known.len() + self.record.gone.len();
+        let expects_majority = total_hosts < 2 * expected;
+        let has_enough = expected <= roster.members.len();
         let oldest = self.known.values().min_by_key(|listing| (listing.launched, &listing.host));
-        let has_oldest = oldest.is_none_or(|oldest| roster.seat(&oldest.host).is_some());
-        self.options.patience.is_some()
+        let has_oldest = oldest.is_none_or(|oldest| roster.member(&oldest.host).is_some());
+        self.options.peer_timeout.is_some()
             && expects_majority
             && has_enough
             && (has_oldest || self.were_launched_together())
@@ -61,6 +61,6 @@ impl Former {
     fn were_launched_together(&self) -> bool {
         let launched = || self.known.values().map(|listing| listing.launched);
         let span = launched().max().zip(launched().min()).map(|(last, first)| last - first);
-        self.options.together.zip(span).is_some_and(|(together, span)| span <= together)
+        self.options.launch_window.zip(span).is_some_and(|(window, span)| span <= window)
     }
 }

@@ -15,7 +15,8 @@ use crate::{ClusterId, HostId};
 pub struct Record {
     /// The highest round that this host has agreed to or permanently refused. It agrees only to later rounds.
     pub round: u64,
-    pub standing: FormingState,
+    #[serde(rename = "standing")]
+    pub state: FormingState,
     /// Hosts that are permanently gone, and whose messages are ignored. Stored because clouds eventually stop listing
     /// them.
     pub gone: BTreeMap<HostId, Gone>,
@@ -64,7 +65,7 @@ impl Record {
     /// The cluster that this host belongs to or is initialising.
     #[must_use]
     pub fn cluster(&self) -> Option<&ClusterId> {
-        match &self.standing {
+        match &self.state {
             FormingState::Member { cluster } => Some(cluster),
             FormingState::Initialising(roster) => Some(&roster.cluster),
             FormingState::Free | FormingState::Agreed(_) | FormingState::Withdrawn(_) => None,
@@ -73,8 +74,8 @@ impl Record {
 
     /// The roster that this host is bound to while it has no cluster.
     #[must_use]
-    pub fn bound(&self) -> Option<&Roster> {
-        match &self.standing {
+    pub fn bound_roster(&self) -> Option<&Roster> {
+        match &self.state {
             FormingState::Agreed(roster) | FormingState::Withdrawn(roster) => Some(roster),
             FormingState::Free | FormingState::Initialising(_) | FormingState::Member { .. } => None,
         }
@@ -91,6 +92,6 @@ impl Record {
 
     /// The hosts of a roster that are gone.
     pub(super) fn gone_from<'a>(&'a self, roster: &'a Roster) -> BTreeSet<&'a HostId> {
-        roster.seats.iter().map(|s| &s.identity.host).filter(|h| self.gone.contains_key(*h)).collect()
+        roster.members.iter().map(|s| &s.identity.host).filter(|h| self.gone.contains_key(*h)).collect()
     }
 }

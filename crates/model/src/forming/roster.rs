@@ -71,7 +71,7 @@ impl fmt::Display for Identity {
 
 /// One host of a roster.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Seat {
+pub struct RosterMember {
     pub identity: Identity,
     /// The agent's listen address.
     pub address: SocketAddr,
@@ -92,7 +92,8 @@ pub struct Roster {
     /// Higher than every round that the proposer knew of.
     pub round: u64,
     /// The hosts, oldest first. Shared, because the roster is cloned into a request for every host.
-    pub seats: Arc<Vec<Seat>>,
+    #[serde(rename = "seats")]
+    pub members: Arc<Vec<RosterMember>>,
     /// Known hosts that are omitted, with the reason: excluded by an operator, or unresponsive.
     pub without: BTreeMap<HostId, String>,
 }
@@ -126,9 +127,9 @@ impl Roster {
         hosts: &[(Listing, StateUuid)],
         without: BTreeMap<HostId, String>,
     ) -> Option<Self> {
-        let mut seats: Vec<Seat> = hosts
+        let mut members: Vec<RosterMember> = hosts
             .iter()
-            .map(|(listing, state)| Seat {
+            .map(|(listing, state)| RosterMember {
                 identity: Identity { host: listing.host.clone(), state: *state },
                 address: listing.address,
                 zone: listing.zone.clone(),
@@ -136,12 +137,13 @@ impl Roster {
                 voter: false,
             })
             .collect();
-        seats.sort_by(|a, b| (a.launched, &a.identity.host).cmp(&(b.launched, &b.identity.host)));
-        let voters = initial_voters(&seats);
-        for seat in &mut seats {
-            seat.voter = voters.contains(&seat.identity.host);
+        members.sort_by(|a, b| (a.launched, &a.identity.host).cmp(&(b.launched, &b.identity.host)));
+        let voters = initial_voters(&members);
+        for member in &mut members {
+            member.voter = voters.contains(&member.identity.host);
         }
-        let roster = Self { cluster: cluster_id(round, proposer)?, round, seats: Arc::new(seats), without };
+        let roster =
+            Self { cluster: cluster_id(round, proposer)?, round, members: Arc::new(members), without };
         roster.check().is_ok().then_some(roster)
     }
 
@@ -152,19 +154,20 @@ impl Roster {
     pub fn check(&self) -> Result<(), Malformed> {
         let mut hosts = BTreeSet::new();
         let mut states = BTreeSet::new();
-        let sorted =
-            self.seats.is_sorted_by(|a, b| (a.launched, &a.identity.host) <= (b.launched, &b.identity.host));
-        if self.seats.is_empty() {
+        let sorted = self
+            .members
+            .is_sorted_by(|a, b| (a.launched, &a.identity.host) <= (b.launched, &b.identity.host));
+        if self.members.is_empty() {
             return Err(Malformed::Empty);
         }
-        if !sorted || !self.seats.iter().all(|seat| hosts.insert(&seat.identity.host)) {
+        if !sorted || !self.members.iter().all(|member| hosts.insert(&member.identity.host)) {
             return Err(Malformed::Order);
         }
-        if !self.seats.iter().all(|seat| states.insert(seat.identity.state)) {
+        if !self.members.iter().all(|member| states.insert(member.identity.state)) {
             return Err(Malformed::SharedState);
         }
-        let voters = initial_voters(&self.seats);
-        if self.seats.iter().any(|seat| seat.voter != voters.contains(&seat.identity.host)) {
+        let voters = initial_voters(&self.members);
+        if self.members.iter().any(|member| member.voter != voters.contains(&member.identity.host)) {
             return Err(Malformed::Voters);
         }
         if !states.iter().any(|state| cluster_id(self.round, *state).as_ref() == Some(&self.cluster)) {
@@ -173,36 +176,36 @@ impl Roster {
         Ok(())
     }
 
-    /// The seat of a host, if it has one.
+    /// The entry of a host, if it is in the roster.
     #[must_use]
-    pub fn seat(&self, host: &HostId) -> Option<&Seat> {
-        self.seats.iter().find(|seat| &seat.identity.host == host)
+    pub fn member(&self, host: &HostId) -> Option<&RosterMember> {
+        self.members.iter().find(|member| &member.identity.host == host)
     }
 
     /// The roster's hosts as inventory entries.
     pub(super) fn listings(&self) -> impl Iterator<Item = Listing> {
-        self.seats.iter().map(|seat| Listing {
-            host: seat.identity.host.clone(),
-            address: seat.address,
-            zone: seat.zone.clone(),
-            launched: seat.launched,
+        self.members.iter().map(|member| Listing {
+            host: member.identity.host.clone(),
+            address: member.address,
+            zone: member.zone.clone(),
+            launched: member.launched,
             terminated: false,
         })
     }
 
     /// The voters, oldest first. The first one gets a head start to initialise the cluster.
-    pub fn voters(&self) -> impl Iterator<Item = &Seat> {
-        self.seats.iter().filter(|seat| seat.voter)
+    pub fn voters(&self) -> impl Iterator<Item = &RosterMember> {
+        self.members.iter().filter(|member| member.voter)
     }
 }
 
-fn initial_voters(seats: &[Seat]) -> BTreeSet<HostId> {
-    let candidates: Vec<Candidate> = seats
+fn initial_voters(members: &[RosterMember]) -> BTreeSet<HostId> {
+    let candidates: Vec<Candidate> = members
         .iter()
-        .map(|seat| Candidate {
-            host: seat.identity.host.clone(),
-            zone: seat.zone.clone(),
-            launched: seat.launched,
+        .map(|member| Candidate {
+            host: member.identity.host.clone(),
+            zone: member.zone.clone(),
+            launched: member.launched,
         })
         .collect();
     choose_voters(&candidates, &BTreeSet::new(), &BTreeSet::new())

@@ -25,7 +25,8 @@ pub enum Lineage {
     /// Both were rebuilt from the same cluster. An operator must choose which one to keep.
     Rival,
     /// The clusters are unrelated.
-    Stranger,
+    #[serde(rename = "stranger")]
+    Unrelated,
 }
 
 impl Succession {
@@ -41,7 +42,7 @@ impl Succession {
         } else if self.predecessors.iter().any(|cluster| mine.predecessors.contains(cluster)) {
             Lineage::Rival
         } else {
-            Lineage::Stranger
+            Lineage::Unrelated
         }
     }
 }
@@ -50,7 +51,7 @@ impl Record {
     /// The cluster that this host is in, is starting, or has agreed to form, and those that it was rebuilt from.
     #[must_use]
     pub fn succession(&self) -> Option<Succession> {
-        let agreed = self.bound().map(|roster| &roster.cluster);
+        let agreed = self.bound_roster().map(|roster| &roster.cluster);
         let cluster = self.cluster().or(agreed)?.clone();
         Some(Succession { cluster, predecessors: self.predecessors.clone() })
     }
@@ -59,7 +60,7 @@ impl Record {
     #[must_use]
     pub fn switched_to(&self, to: Succession) -> Self {
         let Succession { cluster, predecessors } = to;
-        Self { standing: FormingState::Member { cluster }, predecessors, ..self.clone() }
+        Self { state: FormingState::Member { cluster }, predecessors, ..self.clone() }
     }
 }
 
@@ -81,7 +82,7 @@ mod tests {
             (("c1", ""), ("r3", "c1 r2"), Lineage::Predecessor),
             (("r2", "c1"), ("r2x", "c1"), Lineage::Rival),
             (("r3", "c1 r2"), ("r2x", "c1"), Lineage::Rival),
-            (("c9", ""), ("r2", "c1"), Lineage::Stranger),
+            (("c9", ""), ("r2", "c1"), Lineage::Unrelated),
         ] {
             let theirs = succession(theirs.0, theirs.1);
             let mine = succession(mine.0, mine.1);
@@ -93,7 +94,7 @@ mod tests {
     fn switched_record_keeps_its_predecessors() {
         let record = Record {
             round: 4,
-            standing: FormingState::Member { cluster: "c1".parse().unwrap() },
+            state: FormingState::Member { cluster: "c1".parse().unwrap() },
             ..Record::default()
         };
         let to = succession("r2", "c1");

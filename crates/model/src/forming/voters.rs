@@ -36,23 +36,24 @@ pub fn choose_voters(
     gone: &BTreeSet<HostId>,
 ) -> BTreeSet<HostId> {
     let mut voters: BTreeSet<HostId> = current.difference(gone).cloned().collect();
-    let mut free: BTreeMap<&HostId, &Candidate> =
+    let mut non_voters: BTreeMap<&HostId, &Candidate> =
         hosts.iter().filter(|c| !gone.contains(&c.host)).map(|c| (&c.host, c)).collect();
-    let all = free.keys().copied().chain(&voters).collect::<BTreeSet<_>>().len();
+    let host_count = non_voters.keys().copied().chain(&voters).collect::<BTreeSet<_>>().len();
 
     let mut voters_per_zone: BTreeMap<Option<&str>, usize> = BTreeMap::new();
     for voter in &voters {
-        if let Some(candidate) = free.remove(voter) {
+        if let Some(candidate) = non_voters.remove(voter) {
             *voters_per_zone.entry(candidate.zone.as_deref()).or_default() += 1;
         }
     }
-    while voters.len() < voters_wanted(all) {
+    while voters.len() < voters_wanted(host_count) {
         let voters_in_zone = |c: &Candidate| voters_per_zone.get(&c.zone.as_deref()).copied().unwrap_or(0);
-        let Some(next) = free.values().copied().min_by_key(|c| (voters_in_zone(c), c.launched, &c.host))
+        let Some(next) =
+            non_voters.values().copied().min_by_key(|c| (voters_in_zone(c), c.launched, &c.host))
         else {
             break;
         };
-        free.remove(&next.host);
+        non_voters.remove(&next.host);
         *voters_per_zone.entry(next.zone.as_deref()).or_default() += 1;
         voters.insert(next.host.clone());
     }
@@ -67,14 +68,14 @@ pub fn replace_leaving_voters(
     current: &BTreeSet<HostId>,
     leaving: &BTreeSet<HostId>,
 ) -> BTreeSet<HostId> {
-    let (going, staying): (Vec<_>, Vec<_>) =
+    let (departing, staying): (Vec<_>, Vec<_>) =
         hosts.iter().cloned().partition(|candidate| leaving.contains(&candidate.host));
     let mut voters = choose_voters(hosts, current, &BTreeSet::new());
-    for candidate in &going {
-        let (seated, free): (Vec<&Candidate>, Vec<&Candidate>) =
+    for candidate in &departing {
+        let (staying_voters, non_voters): (Vec<&Candidate>, Vec<&Candidate>) =
             staying.iter().partition(|other| voters.contains(&other.host));
         if voters.contains(&candidate.host)
-            && let Some(best) = best_replacement(&seated, &free)
+            && let Some(best) = best_replacement(&staying_voters, &non_voters)
         {
             voters.remove(&candidate.host);
             voters.insert(best);
@@ -83,10 +84,10 @@ pub fn replace_leaving_voters(
     voters
 }
 
-/// The oldest host of `free` in the zones with the fewest voters.
-fn best_replacement(seated: &[&Candidate], free: &[&Candidate]) -> Option<HostId> {
-    let voters_in_zone = |c: &Candidate| seated.iter().filter(|seated| seated.zone == c.zone).count();
-    free.iter().min_by_key(|c| (voters_in_zone(c), c.launched, &c.host)).map(|c| c.host.clone())
+/// The oldest host of `non_voters` in the zones with the fewest voters.
+fn best_replacement(voters: &[&Candidate], non_voters: &[&Candidate]) -> Option<HostId> {
+    let voters_in_zone = |c: &Candidate| voters.iter().filter(|voter| voter.zone == c.zone).count();
+    non_voters.iter().min_by_key(|c| (voters_in_zone(c), c.launched, &c.host)).map(|c| c.host.clone())
 }
 
 #[cfg(test)]
@@ -127,11 +128,11 @@ mod tests {
 
     /// `"h1/a h2/b h3"`: hosts in launch order, with zones.
     fn hosts(text: &str) -> Vec<Candidate> {
-        let one = |(launched, word): (usize, &str)| {
+        let parse_host = |(launched, word): (usize, &str)| {
             let (name, zone) = word.split_once('/').map_or((word, None), |(n, z)| (n, Some(z.to_owned())));
             Candidate { host: id(name), zone, launched: launched as u64 }
         };
-        text.split_whitespace().enumerate().map(one).collect()
+        text.split_whitespace().enumerate().map(parse_host).collect()
     }
 
     #[test]

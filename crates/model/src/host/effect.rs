@@ -16,8 +16,8 @@ pub enum Effect {
     Persist(Box<Ledger>),
     /// Query the supervisor for the state of the processes. Answered by `Observed`.
     Observe { ticket: Ticket },
-    /// Query the balancer for the target's health. Answered by `StandingRead`. Never sent for a headless service.
-    QueryStanding {
+    /// Query the balancer for the target's health. Answered by `TargetHealthRead`. Never sent without a balancer.
+    QueryTargetHealth {
         ticket: Ticket,
         /// Maximum age of a cached response. Zero requires a new request.
         age: Duration,
@@ -63,8 +63,8 @@ pub enum Effect {
     /// Verify the staged release, unless that was done during the drain, and start its `bin/serve`. The keeper does not
     /// restart the process until `KeepRunning` enables that. Answered by `Started`.
     VerifyAndStart { ticket: Ticket, fence: Fence, release: Release },
-    /// Enable or disable automatic restarts of the process. Answered by `Kept`.
-    KeepRunning { ticket: Ticket, fence: Fence, keep: bool },
+    /// Enable or disable automatic restarts of the process. Answered by `KeepRunningSet`.
+    KeepRunning { ticket: Ticket, fence: Fence, auto_restart: bool },
     /// Probe the service once. Answered by `Probed`. Never sent if no probe is configured.
     Probe { ticket: Ticket },
     /// Verify the staged release and start its `bin/migrate`, unless it was started under this grant. Answered by `MigrateCalled`.

@@ -44,8 +44,8 @@ pub enum Event {
     ProcessChanged(Observation),
     /// Answers `Observe`.
     Observed { ticket: Ticket, result: Result<Observation, ObservedFault> },
-    /// Answers `QueryStanding`.
-    StandingRead {
+    /// Answers `QueryTargetHealth`.
+    TargetHealthRead {
         ticket: Ticket,
         /// The age of the response, if it came from a cache.
         age: Duration,
@@ -65,7 +65,7 @@ pub enum Event {
     PrestartChecked {
         ticket: Ticket,
         /// Empty if the checks could not run.
-        outlook: PrestartResult,
+        obstacles: PrestartResult,
     },
     /// Answers `Leave`.
     Left {
@@ -80,7 +80,7 @@ pub enum Event {
     /// Answers `VerifyAndStart`.
     Started { ticket: Ticket, result: Result<Observation, Denied> },
     /// Answers `KeepRunning`.
-    Kept { ticket: Ticket, result: Result<(), Denied> },
+    KeepRunningSet { ticket: Ticket, result: Result<(), Denied> },
     /// Answers `Probe`.
     Probed { ticket: Ticket, result: Result<(), ProbeError> },
     /// Answers `Migrate`.

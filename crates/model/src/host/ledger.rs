@@ -7,7 +7,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{Batches, Phase, ReportId, Sides, Step, change::WayBack};
+use super::{Batches, Phase, ReportId, Sides, Step, change::RevertPath};
 use crate::{
     Fence, Incarnation, Policy, Release, ReleaseId, Revision,
     fleet::{COMPLETED_KEPT, Order, PhaseKind, Report, ServiceAssignment},
@@ -48,9 +48,9 @@ pub struct Ledger {
 impl Ledger {
     /// The newest cluster incarnation whose grants this host has acted on.
     #[must_use]
-    pub fn obeyed(&self) -> Option<Incarnation> {
+    pub fn newest_incarnation(&self) -> Option<Incarnation> {
         let change = self.change.as_ref().map(|change| change.fence);
-        let migration = self.migration.as_ref().map(|note| note.fence);
+        let migration = self.migration.as_ref().map(|entry| entry.fence);
         [self.fence, change, migration].into_iter().flatten().max().map(|fence| fence.incarnation)
     }
 
@@ -72,7 +72,7 @@ impl Ledger {
     pub fn front_release(&self) -> Option<&Release> {
         match &self.change {
             None => self.serving.as_ref(),
-            Some(Change { phase: Phase::Going { .. } | Phase::Parked, goal, from, .. }) => {
+            Some(Change { phase: Phase::Updating { .. } | Phase::Parked, goal, from, .. }) => {
                 goal.as_ref().or(from.as_ref())
             }
             Some(change) => change.from.as_ref().or(change.goal.as_ref()),
@@ -91,23 +91,23 @@ impl Ledger {
         let Some(before) = std::mem::replace(&mut self.serving, release) else { return };
         self.served_before.retain(|id| *id != before.id);
         self.served_before.push_back(before.id);
-        if COMPLETED_KEPT < self.served_before.len() {
+        if self.served_before.len() > COMPLETED_KEPT {
             self.served_before.pop_front();
         }
     }
 
     /// The releases that this host has served, serves, or is changing to.
-    pub fn ran(&self) -> impl Iterator<Item = &ReleaseId> {
+    pub fn release_history(&self) -> impl Iterator<Item = &ReleaseId> {
         self.served_before.iter().chain(self.releases().map(|release| &release.id))
     }
 
     /// Records a new migration, and moves the previous one to `migrated_before`.
-    pub(super) fn note(&mut self, note: MigrationEntry) {
-        if let Some(before) = self.migration.replace(note) {
+    pub(super) fn record_migration(&mut self, entry: MigrationEntry) {
+        if let Some(before) = self.migration.replace(entry) {
             self.migrated_before.push_back((before.fence, before.release));
         }
-        let now = self.migration.as_ref().map(|note| &note.release.id);
-        let mut seen: BTreeSet<_> = now.cloned().into_iter().collect();
+        let current = self.migration.as_ref().map(|entry| &entry.release.id);
+        let mut seen: BTreeSet<_> = current.cloned().into_iter().collect();
         let newest =
             self.migrated_before.drain(..).rev().filter(|(_, release)| seen.insert(release.id.clone()));
         let mut kept: VecDeque<_> = newest.take(MIGRATIONS_KEPT - 1).collect();
@@ -118,7 +118,7 @@ impl Ledger {
     /// The fence and release of the last migration granted to this host.
     #[must_use]
     pub fn migrated(&self) -> Option<(Fence, Release)> {
-        self.migration.as_ref().map(|note| (note.fence, note.release.clone()))
+        self.migration.as_ref().map(|entry| (entry.fence, entry.release.clone()))
     }
 }
 
@@ -141,10 +141,12 @@ pub struct Change {
     #[serde(default, rename = "drained_by", skip_serializing_if = "Option::is_none")]
     pub drain_limit: Option<Duration>,
     /// The last phase reported to the fleet.
-    pub told: PhaseKind,
-    /// The freezes during the current step.
+    #[serde(rename = "told")]
+    pub reported_phase: PhaseKind,
+    /// The host's stalls during the current step.
     #[serde(default)]
-    pub frozen: Freezes,
+    #[serde(rename = "frozen")]
+    pub stalls: Stalls,
     #[serde(default, skip_serializing_if = "Order::replaces")]
     pub order: Order,
     /// The fence of a running process that rejoins the balancer without a restart.
@@ -162,8 +164,8 @@ pub struct Change {
 }
 
 impl Change {
-    /// Whether the host is still parked although its slot was broken, the maintenance has ended, and it has no new grant.
-    /// Always false for an assignment that predates the change.
+    /// Whether the host is still parked although its slot was force-released, the maintenance has ended, and it has no
+    /// new grant. Always false for an assignment that predates the change.
     pub(super) fn is_parked_without_grant(&self, revision: Revision, assigned: &ServiceAssignment) -> bool {
         let newer = self.fence.revision <= revision;
         self.phase == Phase::Parked
@@ -186,18 +188,18 @@ impl Change {
 
     /// The fence that the processes must run under. `None` in a batched rollback, where untouched instances keep an older one.
     pub(super) fn required_fence(&self) -> Option<Fence> {
-        (self.batches.is_none() || self.phase.is_going()).then(|| self.process_fence())
+        (self.batches.is_none() || self.phase.is_updating()).then(|| self.process_fence())
     }
 
     /// Whether the change may register a target that is still draining.
     pub(super) fn may_rejoin(&self) -> bool {
-        self.rejoins.is_some() || (self.batches.is_some() && !self.phase.is_going())
+        self.rejoins.is_some() || (self.batches.is_some() && !self.phase.is_updating())
     }
 
     /// Enters `phase`, and resets the per-step fields.
     pub(super) fn enter(&mut self, phase: Phase) {
         (self.phase, self.elapsed) = (phase, Duration::ZERO);
-        (self.drain_limit, self.frozen) = (None, Freezes::default());
+        (self.drain_limit, self.stalls) = (None, Stalls::default());
     }
 
     /// The phase as reported to the fleet. In an overlap, clearing the empty side counts as starting.
@@ -205,19 +207,20 @@ impl Change {
         phase.kind().max(self.order.first())
     }
 
-    /// Whether the host lost a new process after joining and is draining again, with no old release to restart.
-    /// An abort would then leave the other new processes running.
-    pub(super) fn must_finish_drain(&self, way_back: WayBack) -> bool {
-        matches!(self.phase, Phase::Going { step } if step < Step::Stopping)
-            && matches!(self.told, PhaseKind::Joining | PhaseKind::Soaking)
+    /// Whether the current drain may not be aborted. This is the case if a process of the new release was lost after
+    /// the host had joined, and there is no old release to restart. An abort would leave the new release's remaining
+    /// processes running.
+    pub(super) fn must_finish_drain(&self, revert_path: RevertPath) -> bool {
+        matches!(self.phase, Phase::Updating { step } if step < Step::Stopping)
+            && matches!(self.reported_phase, PhaseKind::Joining | PhaseKind::Soaking)
             && self.order.replaces()
-            && !way_back.restores()
+            && !revert_path.restores()
     }
 }
 
-/// The number and total duration of a host's freezes.
+/// The number and total duration of a host's stalls: periods in which the agent did not run, as in a paused VM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Freezes {
+pub struct Stalls {
     pub times: u32,
     pub length: Duration,
 }
@@ -230,9 +233,10 @@ pub struct MigrationEntry {
     pub state: MigrationProgress,
     /// The time spent in `state`, as of the last checkpoint.
     pub elapsed: Duration,
-    /// The freezes during the migration.
+    /// The host's stalls during the migration.
     #[serde(default)]
-    pub frozen: Freezes,
+    #[serde(rename = "frozen")]
+    pub stalls: Stalls,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::{
-    Denied, Effect, Exit, FaultKind, Freezes, Host, MigrationEntry, MigrationProgress, MigrationRun,
-    Observation, Ticket, format_duration,
+    Denied, Effect, Exit, FaultKind, Host, MigrationEntry, MigrationProgress, MigrationRun, Observation,
+    Stalls, Ticket, format_duration,
     retries::{KEEPER_BACKOFF, STAGE_BACKOFF},
 };
 use crate::{
@@ -19,7 +19,7 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub(super) struct Run {
     since: Timestamp,
-    before: Duration,
+    prior_elapsed: Duration,
     checkpoint: Timestamp,
     /// The elapsed time has been restored from the ledger.
     resumed: bool,
@@ -28,12 +28,12 @@ pub(super) struct Run {
 }
 
 impl Run {
-    fn new(now: Timestamp, before: Duration) -> Self {
-        Self { since: now, before, checkpoint: now, resumed: true, blocked_by: None }
+    fn new(now: Timestamp, prior_elapsed: Duration) -> Self {
+        Self { since: now, prior_elapsed, checkpoint: now, resumed: true, blocked_by: None }
     }
 
     fn elapsed(&self, now: Timestamp) -> Duration {
-        self.before + now.since(self.since)
+        self.prior_elapsed + now.since(self.since)
     }
 
     pub(super) fn blocked_by(&self) -> Option<&str> {
@@ -47,10 +47,10 @@ impl Host {
     }
 
     /// The supervisor's record of this migration. A record for another release or fence counts as not started.
-    fn migration_record(&self, note: &MigrationEntry) -> MigrationRun {
-        match self.seen.observed.as_ref().and_then(|observed| observed.migration.as_ref()) {
-            Some((release, seen)) if *release == note.release.id && fence_of(*seen) == Some(note.fence) => {
-                *seen
+    fn migration_record(&self, entry: &MigrationEntry) -> MigrationRun {
+        match self.latest.observed.as_ref().and_then(|observed| observed.migration.as_ref()) {
+            Some((release, run)) if *release == entry.release.id && fence_of(*run) == Some(entry.fence) => {
+                *run
             }
             _ => MigrationRun::NotStarted,
         }
@@ -58,20 +58,20 @@ impl Host {
 
     /// Whether a migration is running under any grant.
     fn is_migration_running(&self) -> bool {
-        let record = self.seen.observed.as_ref().and_then(|observed| observed.migration.as_ref());
-        record.is_some_and(|(_, seen)| matches!(seen, MigrationRun::Running { .. }))
+        let record = self.latest.observed.as_ref().and_then(|observed| observed.migration.as_ref());
+        record.is_some_and(|(_, run)| matches!(run, MigrationRun::Running { .. }))
     }
 
     /// Advances the migration according to its grant and the supervisor's record.
     pub(super) fn migrate(&mut self, now: Timestamp) {
         self.resume_migration(now);
         self.take_migration_grant(now);
-        let Some(note) = self.ledger.migration.clone() else { return };
-        match (note.state, self.migration_record(&note)) {
+        let Some(entry) = self.ledger.migration.clone() else { return };
+        match (entry.state, self.migration_record(&entry)) {
             (MigrationProgress::Ended, _) => {}
-            (MigrationProgress::Called, MigrationRun::NotStarted) => self.call_migrate(&note, now),
+            (MigrationProgress::Called, MigrationRun::NotStarted) => self.call_migrate(&entry, now),
             (MigrationProgress::Called, MigrationRun::Running { .. } | MigrationRun::Ended { .. }) => {
-                self.push_report(Report::MigrationStarted { fence: note.fence }, None, now);
+                self.push_report(Report::MigrationStarted { fence: entry.fence }, None, now);
                 self.set_migration_state(MigrationProgress::Started, now);
                 self.migrate(now);
             }
@@ -79,51 +79,51 @@ impl Host {
                 self.handle_missing_record(now);
             }
             (MigrationProgress::Started, MigrationRun::Running { .. }) => self.watch_migration(now),
-            (MigrationProgress::Overdue, MigrationRun::Running { .. }) => self.stop_migration(&note, now),
+            (MigrationProgress::Overdue, MigrationRun::Running { .. }) => self.stop_migration(&entry, now),
             (MigrationProgress::Started, MigrationRun::Ended { exit, .. }) => {
                 self.end_migration(result_of(exit), now);
             }
             (MigrationProgress::Overdue, MigrationRun::Ended { .. }) => {
-                self.end_migration(self.overdue(note.frozen), now);
+                self.end_migration(self.timeout_result(entry.stalls), now);
             }
         }
     }
 
-    /// Extends the migration's deadline by the duration of a freeze, unless the host has frozen too often.
+    /// Extends the migration's deadline by the duration of a host stall, unless the host has stalled too often.
     pub(super) fn extend_migration_deadline(&mut self, gap: Duration) {
         let is_active = |state| matches!(state, MigrationProgress::Called | MigrationProgress::Started);
         let entry = self.ledger.migration.as_ref();
-        if entry.is_none_or(|note| !is_active(note.state) || note.frozen.are_too_many()) {
+        if entry.is_none_or(|entry| !is_active(entry.state) || entry.stalls.are_too_many()) {
             return;
         }
-        let Some(note) = &mut self.ledger_mut().migration else { return };
-        if note.frozen.count(gap) {
+        let Some(entry) = &mut self.ledger_mut().migration else { return };
+        if entry.stalls.record(gap) {
             self.migration.since = self.migration.since + gap;
         }
     }
 
     fn resume_migration(&mut self, now: Timestamp) {
         if !self.migration.resumed {
-            let before = self.ledger.migration.as_ref().map_or(Duration::ZERO, |note| note.elapsed);
-            self.migration = Run::new(now, before);
+            let prior_elapsed = self.ledger.migration.as_ref().map_or(Duration::ZERO, |entry| entry.elapsed);
+            self.migration = Run::new(now, prior_elapsed);
         }
     }
 
     fn take_migration_grant(&mut self, now: Timestamp) {
         let Some(grant) = self.migration_grant() else { return };
-        if self.ledger.migration.as_ref().is_some_and(|note| grant.fence <= note.fence) {
+        if self.ledger.migration.as_ref().is_some_and(|entry| grant.fence <= entry.fence) {
             return;
         }
         let started = grant.started;
-        let note = MigrationEntry {
+        let entry = MigrationEntry {
             fence: grant.fence,
             release: grant.release.clone(),
             // If the fleet already knows of a start, never start again: only the supervisor's record can give the result.
             state: if started { MigrationProgress::Started } else { MigrationProgress::Called },
             elapsed: Duration::ZERO,
-            frozen: Freezes::default(),
+            stalls: Stalls::default(),
         };
-        self.ledger_mut().note(note);
+        self.ledger_mut().record_migration(entry);
         self.migration = Run::new(now, Duration::ZERO);
         self.calls.migrate.reset();
         self.calls.stop_migration.reset();
@@ -131,10 +131,10 @@ impl Host {
     }
 
     fn set_migration_state(&mut self, state: MigrationProgress, now: Timestamp) {
-        if let Some(note) = &mut self.ledger_mut().migration {
-            (note.state, note.elapsed) = (state, Duration::ZERO);
+        if let Some(entry) = &mut self.ledger_mut().migration {
+            (entry.state, entry.elapsed) = (state, Duration::ZERO);
             if state == MigrationProgress::Started {
-                note.frozen = Freezes::default();
+                entry.stalls = Stalls::default();
             }
         }
         self.migration = Run::new(now, Duration::ZERO);
@@ -145,20 +145,22 @@ impl Host {
     /// Rebuilds the final report of a migration whose result the fleet has lost, for example in a cluster rebuild.
     /// The result is unknown if this host has accepted another grant since.
     pub(super) fn lost_migration_report(&self) -> Option<Report> {
-        let (grant, note) = (self.migration_grant()?, self.ledger.migration.as_ref()?);
-        if note.fence < grant.fence {
+        let grant = self.migration_grant()?;
+        let entry = self.ledger.migration.as_ref()?;
+        if entry.fence < grant.fence {
             return None;
         }
-        if (grant.fence, &grant.release.id) != (note.fence, &note.release.id) {
-            let (release, fence) = (&note.release.id, note.fence);
+        if (grant.fence, &grant.release.id) != (entry.fence, &entry.release.id) {
+            let release = &entry.release.id;
+            let fence = entry.fence;
             let reason = format!("this host knows of {release} under fence {fence}, and no more of this one");
             let end = MigrationEnd::Unknown { reason };
             return Some(Report::MigrationEnded { fence: grant.fence, end, tail: "".into() });
         }
-        if note.state != MigrationProgress::Ended {
+        if entry.state != MigrationProgress::Ended {
             return None;
         }
-        let end = match self.migration_record(note) {
+        let end = match self.migration_record(entry) {
             // The signal may have come from a timeout, which the ledger does not record.
             MigrationRun::Ended { exit: Exit::Signal(signal), .. } => MigrationEnd::Unknown {
                 reason: format!("killed by signal {signal}, perhaps at its deadline"),
@@ -171,12 +173,13 @@ impl Host {
                 MigrationEnd::Unknown { reason }
             }
         };
-        Some(Report::MigrationEnded { fence: note.fence, end, tail: "".into() })
+        Some(Report::MigrationEnded { fence: entry.fence, end, tail: "".into() })
     }
 
     /// Starts the migration once its release is staged and no other migration is running, if the grant still holds.
-    fn call_migrate(&mut self, note: &MigrationEntry, now: Timestamp) {
-        let (fence, limit) = (note.fence, self.policy().deadlines.stage);
+    fn call_migrate(&mut self, entry: &MigrationEntry, now: Timestamp) {
+        let fence = entry.fence;
+        let limit = self.policy().deadlines.stage;
         // A restarted replica may lag behind the grant. Its assignment does not prove that the lock was revoked.
         let is_caught_up = self.assigned.as_ref().is_some_and(|(revision, _)| fence.revision <= *revision);
         let step = match self.migration_grant() {
@@ -188,12 +191,13 @@ impl Host {
         // This migration has no record, so any running migration is a different one.
         let waits_for = if self.is_migration_running() {
             Some("another migration still runs here".to_owned())
-        } else if !self.is_staged(&note.release.id) {
-            Some(format!("{} is not staged here", note.release.id))
+        } else if !self.is_staged(&entry.release.id) {
+            Some(format!("{} is not staged here", entry.release.id))
         } else {
             None
         };
-        if limit <= self.migration.elapsed(now) && !self.calls.migrate.is_in_flight() && self.seen.confirmed {
+        if limit <= self.migration.elapsed(now) && !self.calls.migrate.is_in_flight() && self.latest.confirmed
+        {
             let why = waits_for
                 .as_deref()
                 .or(self.calls.migrate.fault())
@@ -209,13 +213,14 @@ impl Host {
         if self.calls.migrate.is_due(now) {
             let ticket = self.ticket();
             self.calls.migrate.sent(ticket);
-            self.emit(Effect::Migrate { ticket, fence, release: note.release.clone(), step });
+            self.emit(Effect::Migrate { ticket, fence, release: entry.release.clone(), step });
         }
     }
 
-    /// Handles a started migration without a record. Once a direct query confirms that, the result is unknown.
+    /// Handles a migration that was started, but of which the supervisor has no record. If a direct query confirms that
+    /// the record is missing, the result is reported as unknown.
     fn handle_missing_record(&mut self, now: Timestamp) {
-        if self.seen.confirmed {
+        if self.latest.confirmed {
             let reason = "it was started, and the supervisor has no record of it".to_owned();
             self.end_migration(MigrationEnd::Unknown { reason }, now);
         } else {
@@ -230,39 +235,39 @@ impl Host {
         } else if self.migration.checkpoint + CHECKPOINT_INTERVAL <= now {
             self.migration.checkpoint = now;
             let elapsed = self.migration.elapsed(now);
-            if let Some(note) = &mut self.ledger_mut().migration {
-                note.elapsed = elapsed;
+            if let Some(entry) = &mut self.ledger_mut().migration {
+                entry.elapsed = elapsed;
             }
         }
     }
 
-    fn stop_migration(&mut self, note: &MigrationEntry, now: Timestamp) {
+    fn stop_migration(&mut self, entry: &MigrationEntry, now: Timestamp) {
         self.calls.stop_migration.schedule(now);
         if self.calls.stop_migration.is_due(now) {
             let ticket = self.ticket();
             self.calls.stop_migration.sent(ticket);
-            self.emit(Effect::StopMigration { ticket, fence: note.fence, grace: self.policy().stop_grace });
+            self.emit(Effect::StopMigration { ticket, fence: entry.fence, grace: self.policy().stop_grace });
         }
     }
 
     /// The result after a timeout is unknown, because a database may still commit a statement whose client is gone.
-    fn overdue(&self, frozen: Freezes) -> MigrationEnd {
+    fn timeout_result(&self, stalls: Stalls) -> MigrationEnd {
         let deadline = format_duration(self.policy().deadlines.migrate);
         let is_backup = self.migration_grant().is_some_and(|grant| grant.step.task.is_backup());
         let risk = if is_backup { "" } else { ", but may still commit" };
-        let reason = format!("deadline of {deadline} passed{}; it was stopped{risk}", frozen.suffix());
+        let reason = format!("deadline of {deadline} passed{}; it was stopped{risk}", stalls.suffix());
         MigrationEnd::Unknown { reason }
     }
 
     fn end_migration(&mut self, end: MigrationEnd, now: Timestamp) {
-        let Some(note) = &self.ledger.migration else { return };
-        let fence = note.fence;
+        let Some(entry) = &self.ledger.migration else { return };
+        let fence = entry.fence;
         let tail = match end {
             MigrationEnd::NotStarted { .. } => None,
             _ => Some((fence, true)),
         };
         self.push_report(Report::MigrationEnded { fence, end, tail: "".into() }, tail, now);
-        self.reports.ended(now);
+        self.reports.suppress_end_corrections(now);
         self.set_migration_state(MigrationProgress::Ended, now);
         self.calls.migrate.reset();
         self.calls.stop_migration.reset();
@@ -281,9 +286,9 @@ impl Host {
             Ok(observed) => {
                 self.calls.migrate.succeeded();
                 self.record_observation(observed, now);
-                let unrecorded = self.ledger.migration.as_ref().is_some_and(|note| {
-                    note.state == MigrationProgress::Called
-                        && self.migration_record(note) == MigrationRun::NotStarted
+                let unrecorded = self.ledger.migration.as_ref().is_some_and(|entry| {
+                    entry.state == MigrationProgress::Called
+                        && self.migration_record(entry) == MigrationRun::NotStarted
                 });
                 if unrecorded {
                     self.retry_migrate("the supervisor has no record of the migration yet".to_owned(), now);
@@ -305,7 +310,7 @@ impl Host {
 
     /// Schedules a retry, and queries the supervisor first: the failed call may have started the migration.
     fn retry_migrate(&mut self, error: String, now: Timestamp) {
-        self.seen.confirmed = false;
+        self.latest.confirmed = false;
         self.calls.observe.schedule(now);
         self.calls.migrate.failed(error, now, STAGE_BACKOFF, self.setup.seed);
     }
@@ -333,18 +338,18 @@ impl Host {
 
     /// The migration's timeout and its next checkpoint.
     pub(super) fn migration_deadlines(&self) -> [Option<Timestamp>; 2] {
-        let limit = match self.ledger.migration.as_ref().map(|note| note.state) {
+        let limit = match self.ledger.migration.as_ref().map(|entry| entry.state) {
             Some(MigrationProgress::Called) => self.policy().deadlines.stage,
             Some(MigrationProgress::Started) => self.policy().deadlines.migrate,
             Some(MigrationProgress::Overdue | MigrationProgress::Ended) | None => return [None; 2],
         };
-        let over = self.migration.since + limit.saturating_sub(self.migration.before);
-        [Some(over), Some(self.migration.checkpoint + CHECKPOINT_INTERVAL)]
+        let deadline = self.migration.since + limit.saturating_sub(self.migration.prior_elapsed);
+        [Some(deadline), Some(self.migration.checkpoint + CHECKPOINT_INTERVAL)]
     }
 }
 
-fn fence_of(seen: MigrationRun) -> Option<Fence> {
-    match seen {
+fn fence_of(run: MigrationRun) -> Option<Fence> {
+    match run {
         MigrationRun::NotStarted => None,
         MigrationRun::Running { fence, .. } | MigrationRun::Ended { fence, .. } => Some(fence),
     }

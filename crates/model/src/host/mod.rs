@@ -26,12 +26,12 @@ mod tests;
 use std::time::Duration;
 
 pub use self::{
-    beside::{Other, Retirement, Side, Sides},
+    beside::{OtherSideRelease, Retirement, Side, Sides},
     change::{Phase, Presence, RevertReason, ServiceStatus, Step},
     effect::Effect,
     event::{Answer, Denied, Event, ObservedFault, PrestartResult, ProbeError, ReportId, Ticket},
     instances::{Batches, Instances, merge_observations},
-    ledger::{Change, Freezes, Ledger, MigrationEntry, MigrationProgress, PendingReport, Stored},
+    ledger::{Change, Ledger, MigrationEntry, MigrationProgress, PendingReport, Stalls, Stored},
     observation::{Exit, FaultKind, MigrationRun, Observation, Process, TargetHealth},
     reporting::{Health, Instance, Probe, Sighting},
 };
@@ -56,7 +56,7 @@ pub const MAX_GRANT_AGE: Duration = Duration::from_secs(3);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Setup {
     /// The service is behind a load balancer.
-    pub headful: bool,
+    pub has_balancer: bool,
     /// The service has a health probe.
     pub probe: bool,
     /// The service must send a readiness notification.
@@ -81,9 +81,9 @@ pub struct Host {
     outbox: Vec<Effect>,
     last_ticket: u64,
     /// The time of the last event. All deadlines up to this time have been handled.
-    at: Timestamp,
+    last_event_at: Timestamp,
     assigned: Option<(Revision, ServiceAssignment)>,
-    seen: Observations,
+    latest: Observations,
     wait: Wait,
     other_wait: Wait,
     calls: Calls,
@@ -106,9 +106,9 @@ impl Host {
             dirty: false,
             outbox: Vec::new(),
             last_ticket: 0,
-            at: Timestamp::default(),
+            last_event_at: Timestamp::default(),
             assigned: None,
-            seen: Observations::default(),
+            latest: Observations::default(),
             wait: Wait::default(),
             other_wait: Wait::default(),
             calls: Calls::default(),
@@ -135,11 +135,11 @@ impl Host {
     /// Handles an event and returns the effects to execute. [`Effect::Persist`] must finish before later effects begin.
     #[must_use]
     pub fn handle(&mut self, event: Event, now: Timestamp) -> Vec<Effect> {
-        if self.was_frozen(now) {
-            self.on_freeze(now);
+        if self.has_stalled(now) {
+            self.on_stall(now);
         }
         self.dispatch(event, now);
-        if self.seen.observed.is_some() {
+        if self.latest.observed.is_some() {
             self.make_progress(now);
         }
         self.send_queries(now);
@@ -147,7 +147,7 @@ impl Host {
         self.run_prestart_check(now);
         self.report(now);
         self.save();
-        self.at = now;
+        self.last_event_at = now;
         std::mem::take(&mut self.outbox)
     }
 
@@ -158,11 +158,16 @@ impl Host {
         let calls = self.calls.all().into_iter().chain(monitors).filter_map(Call::deadline);
         let steps = self.change_deadlines().into_iter().chain(self.migration_deadlines()).flatten();
         let others = self.staging_deadlines().chain(self.reports.deadlines()).chain(self.heartbeat());
-        calls.chain(self.retirement_deadline()).chain(steps).chain(others).filter(|due| self.at < *due).min()
+        calls
+            .chain(self.retirement_deadline())
+            .chain(steps)
+            .chain(others)
+            .filter(|due| self.last_event_at < *due)
+            .min()
     }
 
     fn dispatch(&mut self, event: Event, now: Timestamp) {
-        if self.answers_monitor(&event, now) {
+        if self.handle_monitor_response(&event, now) {
             return;
         }
         match event {
@@ -173,28 +178,32 @@ impl Host {
             Event::ReportAnswered { id, answer, took } => self.on_report_answered(id, answer, took, now),
             Event::ProcessChanged(observed) => self.on_process_changed(observed, now),
             Event::Observed { ticket, result } => self.on_observed(ticket, result, now),
-            Event::StandingRead { ticket, result, .. } if self.calls.other_standing.answered(ticket) => {
-                self.on_other_standing_read(result, now);
+            Event::TargetHealthRead { ticket, result, .. }
+                if self.calls.other_target_health.answered(ticket) =>
+            {
+                self.on_other_health_read(result, now);
             }
-            Event::Left { ticket, result } if self.calls.other_act.answered(ticket) => {
+            Event::Left { ticket, result } if self.calls.other_action.answered(ticket) => {
                 self.on_other_left(result, now);
             }
-            Event::Stopped { ticket, result } if self.calls.other_act.answered(ticket) => {
+            Event::Stopped { ticket, result } if self.calls.other_action.answered(ticket) => {
                 self.on_other_stopped(result, now);
             }
             // The call was sent before the sides were swapped. Its response only unblocks the next call.
             Event::Joined { ticket, .. } | Event::Started { ticket, .. }
-                if self.calls.other_act.answered(ticket) => {}
-            Event::StandingRead { ticket, age, result } => self.on_standing_read(ticket, age, result, now),
+                if self.calls.other_action.answered(ticket) => {}
+            Event::TargetHealthRead { ticket, age, result } => {
+                self.on_target_health_read(ticket, age, result, now);
+            }
             Event::StagedRead { ticket, result } => self.on_staged_read(ticket, result, now),
             Event::StageEnded { ticket, result } => self.on_stage_ended(ticket, result, now),
             Event::Collected { ticket, result } => self.on_collected(ticket, result, now),
-            Event::PrestartChecked { ticket, outlook } => self.on_prestart_checked(ticket, outlook, now),
+            Event::PrestartChecked { ticket, obstacles } => self.on_prestart_checked(ticket, obstacles, now),
             Event::Left { ticket, result } => self.on_left(ticket, result, now),
             Event::Joined { ticket, result } => self.on_joined(ticket, result, now),
             Event::Stopped { ticket, result } => self.on_stopped(ticket, result, now),
             Event::Started { ticket, result } => self.on_started(ticket, result, now),
-            Event::Kept { ticket, result } => self.on_kept(ticket, result, now),
+            Event::KeepRunningSet { ticket, result } => self.on_keep_running_set(ticket, result, now),
             Event::Probed { ticket, result } => self.on_probed(ticket, result, now),
             Event::MigrateCalled { ticket, result } => self.on_migrate_called(ticket, result, now),
             Event::MigrationStopped { ticket, result } => self.on_migration_stopped(ticket, result, now),
@@ -222,10 +231,11 @@ impl Host {
         if let (Some(change), Some(grant)) = (&self.ledger.change, &assignment.change)
             && change.fence == grant.fence
             // The target of a rollback is fixed once the rollback has begun.
-            && change.phase.is_going()
+            && change.phase.is_updating()
             && (change.fallback, change.park) != (grant.fallback, grant.park)
         {
-            let (fallback, park) = (grant.fallback, grant.park);
+            let fallback = grant.fallback;
+            let park = grant.park;
             if let Some(change) = &mut self.ledger_mut().change {
                 (change.fallback, change.park) = (fallback, park);
             }
@@ -244,17 +254,17 @@ impl Host {
             .change
             .as_ref()
             .filter(|change| change.is_parked_without_grant(revision, &assignment));
-        if let Some(way_back) = orphaned.map(|change| self.way_back(change))
+        if let Some(revert_path) = orphaned.map(|change| self.revert_path(change))
             && let Some(change) = &mut self.ledger_mut().change
         {
             change.park = false;
             // Without a grant, the fleet cannot withdraw a quarantined release, so the host clears the goal itself (P6).
-            change.goal.take_if(|_| !way_back.restores());
+            change.goal.take_if(|_| !revert_path.restores());
         }
         if self.needs_store_refresh(&assignment) {
             self.calls.query_staged.schedule(now);
         }
-        self.note_signatures(&assignment, now);
+        self.retry_newly_signed(&assignment, now);
         self.assigned = Some((revision, assignment));
         if expected_overlap != self.expects_overlap() {
             self.invalidate_prestart_check(now);
@@ -265,8 +275,9 @@ impl Host {
     fn needs_store_refresh(&self, assignment: &ServiceAssignment) -> bool {
         let Some((_, before)) = &self.assigned else { return true };
         let is_new = |release: &Release| !before.stage.contains(release);
-        let grants = |of: &ServiceAssignment| {
-            let (change, migrate) = (of.change.as_ref(), of.migrate.as_ref());
+        let grants = |assigned: &ServiceAssignment| {
+            let change = assigned.change.as_ref();
+            let migrate = assigned.migrate.as_ref();
             (change.map(|change| change.fence), migrate.map(|migrate| migrate.fence))
         };
         assignment.stage.iter().any(is_new) || grants(assignment) != grants(before)
@@ -279,13 +290,13 @@ impl Host {
         self.merge_for_maintenance(now);
         // The bound is never reached: a change has at most a dozen steps, and one event never repeats a step.
         for _ in 0..32 {
-            let Some(outcome) = self.judge(now) else { break };
+            let Some(outcome) = self.step_outcome(now) else { break };
             self.proceed(outcome, now);
         }
         self.request_final_check(now);
         self.checkpoint(now);
         self.read_tails();
-        self.act(now);
+        self.send_action(now);
         self.monitor(now);
         self.retire(now);
         self.monitor_availability(now);
@@ -304,11 +315,11 @@ impl Host {
             self.calls.query_staged.sent(ticket);
             self.emit(Effect::QueryStaged { ticket });
         }
-        if self.setup.headful && self.calls.standing.is_due(now) {
+        if self.setup.has_balancer && self.calls.target_health.is_due(now) {
             let ticket = self.ticket();
-            self.calls.standing.sent(ticket);
+            self.calls.target_health.sent(ticket);
             self.wait.query_sent_at = now;
-            self.emit_front(Effect::QueryStanding { ticket, age: self.standing_age(now) });
+            self.emit_front(Effect::QueryTargetHealth { ticket, age: self.max_target_health_age(now) });
         }
         if self.setup.probe && self.calls.probe.is_due(now) {
             let ticket = self.ticket();
@@ -353,14 +364,16 @@ impl Host {
 /// Formats a duration with its two largest units.
 pub(crate) fn format_duration(duration: Duration) -> String {
     let ms = duration.as_millis();
-    let (seconds, minutes, hours) = (ms / 1000, ms / 60_000, ms / 3_600_000);
-    let two = |large: u128, unit: &str, small: u128, part: &str| {
-        if small == 0 { format!("{large}{unit}") } else { format!("{large}{unit} {small}{part}") }
+    let seconds = ms / 1000;
+    let minutes = ms / 60_000;
+    let hours = ms / 3_600_000;
+    let two_units = |large: u128, unit: &str, small: u128, small_unit: &str| {
+        if small == 0 { format!("{large}{unit}") } else { format!("{large}{unit} {small}{small_unit}") }
     };
     match () {
-        () if 0 < hours => two(hours, "h", minutes % 60, "m"),
-        () if 0 < minutes => two(minutes, "m", seconds % 60, "s"),
-        () if 0 < seconds => two(seconds, "s", ms % 1000, "ms"),
+        () if hours > 0 => two_units(hours, "h", minutes % 60, "m"),
+        () if minutes > 0 => two_units(minutes, "m", seconds % 60, "s"),
+        () if seconds > 0 => two_units(seconds, "s", ms % 1000, "ms"),
         () => format!("{ms}ms"),
     }
 }

@@ -41,7 +41,7 @@ enum State {
     Superseded {
         ticket: Ticket,
         until: Timestamp,
-        then: Option<Timestamp>,
+        next_due: Option<Timestamp>,
     },
 }
 
@@ -60,7 +60,9 @@ impl Call {
     pub(super) fn schedule(&mut self, at: Timestamp) {
         match &mut self.state {
             State::Idle => self.state = State::Due(at),
-            State::Superseded { then, .. } => *then = Some(then.map_or(at, |then| then.min(at))),
+            State::Superseded { next_due, .. } => {
+                *next_due = Some(next_due.map_or(at, |next_due| next_due.min(at)));
+            }
             State::Due(_) | State::InFlight(_) => {}
         }
     }
@@ -89,9 +91,9 @@ impl Call {
     pub(super) fn supersede(&mut self, now: Timestamp) {
         let state = match self.state {
             State::InFlight(ticket) => {
-                State::Superseded { ticket, until: now + SUPERSEDED_TIMEOUT, then: None }
+                State::Superseded { ticket, until: now + SUPERSEDED_TIMEOUT, next_due: None }
             }
-            State::Superseded { ticket, until, .. } => State::Superseded { ticket, until, then: None },
+            State::Superseded { ticket, until, .. } => State::Superseded { ticket, until, next_due: None },
             State::Idle | State::Due(_) => State::Idle,
         };
         *self = Self { state, ..Self::default() };
@@ -114,7 +116,7 @@ impl Call {
     pub(super) fn is_active(&self) -> bool {
         match self.state {
             State::Due(_) | State::InFlight(_) => true,
-            State::Superseded { then, .. } => then.is_some(),
+            State::Superseded { next_due, .. } => next_due.is_some(),
             State::Idle => false,
         }
     }
@@ -123,7 +125,7 @@ impl Call {
     pub(super) fn deadline(&self) -> Option<Timestamp> {
         match self.state {
             State::Due(at) => Some(at),
-            State::Superseded { until, then, .. } => then.map(|_| until),
+            State::Superseded { until, next_due, .. } => next_due.map(|_| until),
             State::Idle | State::InFlight(_) => None,
         }
     }
@@ -135,12 +137,12 @@ impl Call {
     /// Records a response. Returns `false` if its ticket is unknown or superseded.
     pub(super) fn answered(&mut self, ticket: Ticket) -> bool {
         match self.state {
-            State::InFlight(out) if out == ticket => {
+            State::InFlight(pending) if pending == ticket => {
                 self.state = State::Idle;
                 true
             }
-            State::Superseded { ticket: out, then, .. } if out == ticket => {
-                self.state = then.map_or(State::Idle, State::Due);
+            State::Superseded { ticket: pending, next_due, .. } if pending == ticket => {
+                self.state = next_due.map_or(State::Idle, State::Due);
                 false
             }
             _ => false,
@@ -190,14 +192,14 @@ impl Call {
 #[derive(Debug, Default)]
 pub(super) struct Calls {
     pub(super) observe: Call,
-    pub(super) standing: Call,
+    pub(super) target_health: Call,
     pub(super) probe: Call,
     /// Leave, stop, start or join. They share one entry so that they never run concurrently.
-    pub(super) act: Call,
+    pub(super) action: Call,
     /// Leave or stop, on the other side.
-    pub(super) other_act: Call,
-    pub(super) other_standing: Call,
-    pub(super) keep: Call,
+    pub(super) other_action: Call,
+    pub(super) other_target_health: Call,
+    pub(super) keep_running: Call,
     pub(super) query_staged: Call,
     pub(super) stage: Call,
     pub(super) collect: Call,
@@ -210,12 +212,12 @@ impl Calls {
     pub(super) fn all(&self) -> [&Call; 13] {
         [
             &self.observe,
-            &self.act,
-            &self.standing,
+            &self.action,
+            &self.target_health,
             &self.probe,
-            &self.other_act,
-            &self.other_standing,
-            &self.keep,
+            &self.other_action,
+            &self.other_target_health,
+            &self.keep_running,
             &self.migrate,
             &self.stop_migration,
             &self.query_staged,

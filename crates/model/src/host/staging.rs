@@ -31,7 +31,7 @@ pub(super) struct StageFailure {
 
 impl Host {
     pub(super) fn is_staged(&self, release: &ReleaseId) -> bool {
-        self.seen.staged.as_ref().is_some_and(|staged| staged.contains(release))
+        self.latest.staged.as_ref().is_some_and(|staged| staged.contains(release))
     }
 
     pub(super) fn on_staged_read(
@@ -49,9 +49,10 @@ impl Host {
         match result {
             Ok(staged) => {
                 self.calls.query_staged.succeeded();
-                // An attempt may fail after it has stored the release. The prestart check takes over from here.
+                // An attempt may fail after it has stored the release. Forget that failure: if the release cannot be
+                // started, the prestart check reports it.
                 self.staging.failed.retain(|release, _| !staged.contains(release));
-                self.seen.staged = Some(staged);
+                self.latest.staged = Some(staged);
             }
             Err(fault) => self.calls.query_staged.failed(fault.text, now, STAGE_BACKOFF, self.setup.seed),
         }
@@ -74,9 +75,9 @@ impl Host {
                 self.staging.failed.remove(&release);
                 // The host is down until this release starts, so retry the start immediately.
                 if self.is_recovery_release(&release) {
-                    self.calls.act.advance(now);
+                    self.calls.action.advance(now);
                 }
-                self.seen.staged.get_or_insert_default().insert(release);
+                self.latest.staged.get_or_insert_default().insert(release);
             }
             Err(fault) => {
                 let before = self.staging.failed.remove(&release);
@@ -91,7 +92,7 @@ impl Host {
     }
 
     /// Retries staging immediately when a release gets a new signature, because the signer is waiting for the result.
-    pub(super) fn note_signatures(&mut self, assignment: &ServiceAssignment, now: Timestamp) {
+    pub(super) fn retry_newly_signed(&mut self, assignment: &ServiceAssignment, now: Timestamp) {
         for (release, signatures) in &assignment.signatures {
             let before = self.assigned.as_ref().and_then(|(_, before)| before.signatures.get(release));
             if before == Some(signatures) {
@@ -113,19 +114,19 @@ impl Host {
     /// The release that the host is rolling back to, or restarting after a reboot.
     fn recovery_release(&self) -> Option<&Release> {
         match &self.ledger.change {
-            Some(change) if change.phase.is_going() => None,
+            Some(change) if change.phase.is_updating() => None,
             Some(change) => self.target(change),
             None => self.ledger.serving.as_ref().filter(|_| self.ledger.returning),
         }
     }
 
     fn is_recovery_release(&self, release: &ReleaseId) -> bool {
-        self.recovery_release().is_some_and(|back| back.id == *release)
+        self.recovery_release().is_some_and(|recovery| recovery.id == *release)
     }
 
     /// The next required release that is neither staged nor in backoff.
     fn to_stage(&self, now: Timestamp) -> Option<&Release> {
-        let staged = self.seen.staged.as_ref()?;
+        let staged = self.latest.staged.as_ref()?;
         let ready = |id| self.staging.failed.get(id).is_none_or(|failure| failure.retry_at <= now);
         self.required_releases().find(|release| !staged.contains(&release.id) && ready(&release.id))
     }
@@ -161,7 +162,7 @@ impl Host {
         // After a failed batched rollback, instances may run a release that is not in the ledger.
         keep.extend(self.processes().filter_map(|(_, process)| Some(process.started()?.1.clone())));
         let change = self.ledger.change.iter().flat_map(|change| [&change.goal, &change.from]).flatten();
-        let migration = self.ledger.migration.iter().map(|note| &note.release);
+        let migration = self.ledger.migration.iter().map(|entry| &entry.release);
         keep.extend(
             self.ledger.serving.iter().chain(change).chain(migration).map(|release| release.id.clone()),
         );
@@ -183,7 +184,7 @@ impl Host {
             Ok(removed) => {
                 self.calls.collect.succeeded();
                 self.staging.outdated |= self.calls.query_staged.is_in_flight();
-                if let Some(staged) = &mut self.seen.staged {
+                if let Some(staged) = &mut self.latest.staged {
                     staged.retain(|release| !removed.contains(release));
                 }
             }

@@ -8,7 +8,7 @@ use crate::{
 
 /// The remaining slots and `max_unavailable` budget (P1) of one service.
 pub(super) struct CapacityBudget {
-    pub(super) out: Vec<(HostId, String)>,
+    pub(super) unavailable: Vec<(HostId, String)>,
     pub(super) holders: Vec<(HostId, PhaseKind)>,
     /// `max_unavailable`, with a percentage resolved.
     pub(super) limit: u32,
@@ -27,37 +27,39 @@ pub(super) enum CapacityLimit {
 
 impl CapacityBudget {
     pub(super) fn new(members: &[Member<'_>], service: &Service) -> Self {
-        let summed: Vec<_> = members.iter().filter(|(_, here)| here.counts_toward_capacity()).collect();
-        let out = summed
+        let counted: Vec<_> =
+            members.iter().filter(|(_, host_service)| host_service.counts_toward_capacity()).collect();
+        let unavailable = counted
             .iter()
-            .filter(|(_, here)| here.is_out())
-            .map(|(host, here)| ((*host).clone(), unavailable_reason(here)));
-        let holders =
-            summed.iter().filter_map(|(host, here)| Some(((*host).clone(), here.change.as_ref()?.phase)));
-        let limit = service.policy.unavailable_limit(summed.len());
-        Self { out: out.collect(), holders: holders.collect(), limit, refused: Vec::new() }
+            .filter(|(_, host_service)| host_service.is_out())
+            .map(|(host, host_service)| ((*host).clone(), unavailable_reason(host_service)));
+        let holders = counted
+            .iter()
+            .filter_map(|(host, host_service)| Some(((*host).clone(), host_service.change.as_ref()?.phase)));
+        let limit = service.policy.unavailable_limit(counted.len());
+        Self { unavailable: unavailable.collect(), holders: holders.collect(), limit, refused: Vec::new() }
     }
 
     /// Records a refusal. Returns whether it is the first of its kind for this rollout.
-    pub(super) fn record_refusal(&mut self, rollout: Option<RolloutId>, full: CapacityLimit) -> bool {
-        let is_first = !self.refused.contains(&(rollout, full));
+    pub(super) fn record_refusal(&mut self, rollout: Option<RolloutId>, limit: CapacityLimit) -> bool {
+        let is_first = !self.refused.contains(&(rollout, limit));
         if is_first {
-            self.refused.push((rollout, full));
+            self.refused.push((rollout, limit));
         }
         is_first
     }
 
     /// Checks that a slot is free and, if the host may be in service, that the budget allows taking it out.
-    pub(super) fn check(&self, here: &HostService, slots: u32) -> Result<(), CapacityLimit> {
-        if !here.counts_toward_capacity() {
+    pub(super) fn check(&self, host_service: &HostService, slots: u32) -> Result<(), CapacityLimit> {
+        if !host_service.counts_toward_capacity() {
             return Ok(());
         }
         if slots as usize <= self.holders.len() {
             return Err(CapacityLimit::Slots);
         }
         // A host of unknown availability already counts as unavailable, but may still be in service.
-        let may_serve = here.availability != Availability::Out;
-        let others = self.out.len() - usize::from(here.is_out());
+        let may_serve = host_service.availability != Availability::Out;
+        let others = self.unavailable.len() - usize::from(host_service.is_out());
         if may_serve && self.limit as usize <= others {
             return Err(CapacityLimit::Budget);
         }
@@ -68,32 +70,32 @@ impl CapacityBudget {
     pub(super) fn take(
         &mut self,
         host: &HostId,
-        here: &HostService,
+        host_service: &HostService,
         slots: u32,
     ) -> Result<(), CapacityLimit> {
-        self.check(here, slots)?;
-        self.occupy(host, here);
+        self.check(host_service, slots)?;
+        self.occupy(host, host_service);
         Ok(())
     }
 
     /// Counts a grant, even if it exceeds the limits.
-    pub(super) fn occupy(&mut self, host: &HostId, here: &HostService) {
-        if !here.counts_toward_capacity() {
+    pub(super) fn occupy(&mut self, host: &HostId, host_service: &HostService) {
+        if !host_service.counts_toward_capacity() {
             return;
         }
         self.holders.push((host.clone(), PhaseKind::Granted));
-        if here.availability == Availability::In {
-            self.out.push((host.clone(), "granted".into()));
+        if host_service.availability == Availability::In {
+            self.unavailable.push((host.clone(), "granted".into()));
         }
     }
 }
 
 /// The reason why a host counts as unavailable.
-pub(super) fn unavailable_reason(here: &HostService) -> String {
-    match (&here.change, &here.out_reason) {
+pub(super) fn unavailable_reason(host_service: &HostService) -> String {
+    match (&host_service.change, &host_service.out_reason) {
         (Some(change), _) => change.phase.to_string(),
         (None, Some(reason)) if reason == HostService::SILENT_REASON => "unreachable".to_owned(),
         (None, Some(reason)) => reason.clone(),
-        (None, None) => here.availability.to_string(),
+        (None, None) => host_service.availability.to_string(),
     }
 }

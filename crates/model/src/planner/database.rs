@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{ServicePlanner, Why};
+use super::{HoldReason, ServicePlanner};
 use crate::{
     HostId, Release, ServiceName,
     fleet::{
@@ -15,22 +15,24 @@ use crate::{
 const CONTRACT_CHECKPOINT: Duration = Duration::from_secs(60);
 
 impl ServicePlanner<'_> {
-    /// Replaces a host that waits for capacity with a stopped or stuck host from outside the wave. That host uses up
-    /// the budget until it is updated, so the wave would otherwise never end.
+    /// In the current wave, replaces a host that waits for capacity with a stopped or stuck host from outside the wave.
+    /// The latter counts against `max_unavailable` until it is updated, so the wave would otherwise never end.
     pub(super) fn swap_in_stopped(&mut self, rollout: &Rollout) {
         let Some(replaces) = self.next.hosts.last().filter(|_| !self.name.is_system()) else { return };
-        let has_budget = self.here(replaces).is_none_or(|here| self.budget.check(here, u32::MAX).is_ok());
+        let has_budget = self
+            .host_service(replaces)
+            .is_none_or(|host_service| self.budget.check(host_service, u32::MAX).is_ok());
         let will_free_slot = |phase| !matches!(phase, PhaseKind::Parked | PhaseKind::Stuck);
         if self.budget.holders.iter().any(|(_, phase)| will_free_slot(*phase)) {
             return;
         }
-        let stopped = self.members().find(|(host, here)| {
-            (!has_budget || here.is_stuck())
-                && rollout.may_swap_in(host, here)
-                && self.sightings.heard(host)
+        let stopped = self.members().find(|(host, host_service)| {
+            (!has_budget || host_service.is_stuck())
+                && rollout.may_swap_in(host, host_service)
+                && self.sightings.has_reported(host)
                 && !self.is_silent(host)
         });
-        if let Some((host, _)) = stopped.filter(|_| LEVEL_3 <= self.fleet.level) {
+        if let Some((host, _)) = stopped.filter(|_| self.fleet.level >= LEVEL_3) {
             self.steps.push(Step::SwapIn {
                 rollout: rollout.id,
                 host: host.clone(),
@@ -41,7 +43,7 @@ impl ServicePlanner<'_> {
 
     /// Returns whether the check passed. Otherwise records the obstacle as a hold.
     pub(super) fn is_unblocked(&mut self, rollout: Option<&Rollout>, checked: Result<(), Obstacle>) -> bool {
-        checked.map_err(|obstacle| self.hold(rollout, Why::Blocked { obstacle })).is_ok()
+        checked.map_err(|obstacle| self.hold(rollout, HoldReason::Blocked { obstacle })).is_ok()
     }
 
     /// Stops all hosts for a rollout with downtime. Returns whether they have stopped.
@@ -55,17 +57,18 @@ impl ServicePlanner<'_> {
         if !self.is_unblocked(Some(rollout), self.view.check_stop(rollout)) || !self.may_stop_hosts(rollout) {
             return false;
         }
-        for (host, here) in self.members() {
-            if here.awaits_stop() && !self.is_silent(host) && self.may_leave(host, here) {
+        for (host, host_service) in self.members() {
+            if host_service.awaits_stop() && !self.is_silent(host) && self.may_leave(host, host_service) {
                 self.steps.push(Step::StopHost { rollout: rollout.id, host: host.clone() });
             }
         }
         // A host that is stopping already has its own hold.
-        let is_stopping = |host| self.here(host).is_some_and(|here| self.is_changing(here));
+        let is_stopping =
+            |host| self.host_service(host).is_some_and(|host_service| self.is_changing(host_service));
         if !matches!(&running, Obstacle::OldRelease { host, .. } if is_stopping(host))
             && self.steps.is_empty()
         {
-            self.hold(Some(rollout), Why::Blocked { obstacle: running });
+            self.hold(Some(rollout), HoldReason::Blocked { obstacle: running });
         }
         false
     }
@@ -74,7 +77,8 @@ impl ServicePlanner<'_> {
     /// must finish, because they would prolong the downtime.
     fn may_stop_hosts(&mut self, rollout: &Rollout) -> bool {
         let companions = self.view.companions(rollout);
-        let hosts = companions.iter().flat_map(|it| self.fleet.declaring(&it.service)).map(|(host, _)| host);
+        let hosts =
+            companions.iter().flat_map(|it| self.fleet.hosts_declaring(&it.service)).map(|(host, _)| host);
         let hosts: Vec<&HostId> = hosts.collect();
         if !rollout.downtime.stopped && !hosts.iter().all(|host| self.is_free_of_system(Some(rollout), host))
         {
@@ -82,7 +86,7 @@ impl ServicePlanner<'_> {
         }
         let left = self.sightings.first_report_wait(hosts, self.now).filter(|_| !rollout.downtime.stopped);
         if left.is_some() {
-            self.hold_until(None, Why::LeaderLearning, left);
+            self.hold_until(None, HoldReason::LeaderLearning, left);
         }
         left.is_none()
     }
@@ -94,7 +98,7 @@ impl ServicePlanner<'_> {
     /// Fails for a host without `before_migrate` if other hosts have it.
     pub(super) fn check_backs_up(&self, host: &HostId, release: &Release) -> Result<(), Obstacle> {
         let is_exempt = self.service.migrates_per(release) == MigratePer::Host
-            || self.here(host).is_some_and(|it| it.declaration.backs_up);
+            || self.host_service(host).is_some_and(|it| it.declaration.backs_up);
         match self.backup_service() {
             Some(service) if !is_exempt => Err(Obstacle::NoBackupHost { service: service.clone() }),
             _ => Ok(()),
@@ -111,8 +115,8 @@ impl ServicePlanner<'_> {
         eligible.find(|(other, _)| !self.is_silent(other)).map_or(host, |(other, _)| other).clone()
     }
 
-    /// Checks that this service runs a joint push's migration. The first service does, or the first that can make a
-    /// required backup.
+    /// In a push to several services, checks that this service is the one to run the migration. That is the push's
+    /// first service or, if a backup is required, the first service that can make it.
     pub(super) fn check_migrator(&self, rollout: &Rollout) -> Result<(), Obstacle> {
         let is_eligible = |it: &&Rollout| {
             it.phase == RolloutPhase::Migrating
@@ -126,13 +130,14 @@ impl ServicePlanner<'_> {
         }
     }
 
-    pub(super) fn contract(&mut self) {
+    pub(super) fn plan_contract(&mut self) {
         let Some(contract) = &self.service.contract else { return };
         let lock = self.service.migration_lock.as_ref();
         match &contract.state {
             state @ (MigrationState::Failed { reason, .. } | MigrationState::Unknown { reason, .. }) => {
-                let (release, reason) = (contract.release.id.clone(), format!("{state}: {reason}"));
-                self.hold(None, Why::ContractFailed { release, reason });
+                let release = contract.release.id.clone();
+                let reason = format!("{state}: {reason}");
+                self.hold(None, HoldReason::ContractFailed { release, reason });
             }
             _ if let Some(lock) =
                 lock.filter(|lock| matches!(lock.task, Task::Contract | Task::BackupForContract)) =>
@@ -152,7 +157,7 @@ impl ServicePlanner<'_> {
         let uncommitted = waited.saturating_sub(contract.waited);
         let is_committed_as_due =
             contract.due_in(&self.service.policy, contract.waited) == Some(Duration::ZERO);
-        if !is_committed_as_due && (left.is_zero() || CONTRACT_CHECKPOINT <= uncommitted) {
+        if !is_committed_as_due && (left.is_zero() || uncommitted >= CONTRACT_CHECKPOINT) {
             let elapsed_ms = u64::try_from(waited.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
             self.steps.push(Step::Elapsed { rollout: contract.rollout, timer: Timer::Contract, elapsed_ms });
         } else if !left.is_zero() {
@@ -166,23 +171,26 @@ impl ServicePlanner<'_> {
         if is_taken {
             return;
         }
-        // Report other obstacles too, so that an operator can remove them before the window opens.
+        // Continue even if a gate holds the contract, so that an operator sees any other obstacles, and can remove them
+        // before the gate's window opens.
         let is_held = self.is_contract_held();
         if !self.is_unblocked(None, self.view.check_task(Task::Contract, release)) {
             return;
         }
-        let included = self.members().filter(|(_, here)| here.excluded.is_none());
-        let best = included.min_by_key(|(host, here)| {
-            let is_away = self.changes_system(host) || self.is_silent(host) || !self.sightings.heard(host);
+        let included = self.members().filter(|(_, host_service)| host_service.excluded.is_none());
+        let best = included.min_by_key(|(host, host_service)| {
+            let is_unavailable =
+                self.changes_system(host) || self.is_silent(host) || !self.sightings.has_reported(host);
             (
                 self.check_backs_up(host, release).is_err(),
-                is_away,
+                is_unavailable,
                 !self.is_staged(host, release),
-                here.abandoned,
+                host_service.abandoned,
             )
         });
-        let Some((host, here)) = best else { return self.hold(None, Why::NoHosts) };
-        if !self.is_unblocked(None, self.check_backs_up(host, release)) || !self.may_leave(host, here) {
+        let Some((host, host_service)) = best else { return self.hold(None, HoldReason::NoHosts) };
+        if !self.is_unblocked(None, self.check_backs_up(host, release)) || !self.may_leave(host, host_service)
+        {
             return;
         }
         if !self.is_staged(host, release) {

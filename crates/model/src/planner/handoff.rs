@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use super::ServicePlanner;
 use crate::{
     HostId, RolloutId, ServiceName,
-    fleet::{Act, PartState, Report, Rollout, Step},
+    fleet::{Mutation, PartState, Report, Rollout, Step},
 };
 
 /// The maximum number of successors. Several slots may be freed before the next plan.
@@ -28,8 +28,8 @@ pub(super) struct NextHosts {
 
 impl Successors {
     /// Attaches the successors to a report that frees a slot, before the report is proposed.
-    pub fn add_to(&self, act: &mut Act) {
-        if let Act::Report { service, report, .. } = act
+    pub fn add_to(&self, mutation: &mut Mutation) {
+        if let Mutation::Report { service, report, .. } = mutation
             && let Report::Changed { fence } = *report
             && let Some((rollout, NextHosts { hosts: next, wave })) = self.0.get(service).cloned()
         {

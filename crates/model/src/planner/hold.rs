@@ -21,7 +21,7 @@ pub struct Hold {
     pub service: ServiceName,
     /// `None` for work outside a rollout.
     pub rollout: Option<RolloutId>,
-    /// Whether `abort` is safe: the rollout is active, is not a rollback, and has a way back.
+    /// Whether `abort` is safe: the rollout is active, is not a rollback, and can be reverted.
     #[serde(default)]
     pub abortable: bool,
     /// Whether `restart` would give a stuck or failed host another try.
@@ -31,15 +31,15 @@ pub struct Hold {
     /// depends on the fleet's state.
     #[serde(default)]
     pub needs_person: bool,
-    pub why: Why,
+    pub why: HoldReason,
 }
 
 impl Hold {
     /// The other service whose rollout or contract this hold waits for.
     #[must_use]
-    pub fn behind(&self) -> Option<&ServiceName> {
+    pub fn blocking_service(&self) -> Option<&ServiceName> {
         match &self.why {
-            Why::Blocked {
+            HoldReason::Blocked {
                 obstacle:
                     Obstacle::OtherService { service }
                     | Obstacle::OldRelease { service, .. }
@@ -50,26 +50,30 @@ impl Hold {
     }
 
     /// Creates a hold for the service, or for one of its rollouts.
-    pub(crate) fn of(view: &View<'_>, rollout: Option<&Rollout>, why: Why) -> Self {
-        let (service, state) = (view.name, view.service);
+    pub(crate) fn new(view: &View<'_>, rollout: Option<&Rollout>, why: HoldReason) -> Self {
+        let service = view.name;
+        let state = view.service;
         let migrates = |host: &HostId| state.migration_lock.as_ref().is_some_and(|lock| lock.host == *host);
         let why = match why {
             // The migration lock is force-released with a different command than a slot.
-            Why::HostSilent { host, holds_slot: true } if migrates(&host) => Why::MigratorSilent { host },
-            Why::Blocked {
+            HoldReason::HostSilent { host, holds_slot: true } if migrates(&host) => {
+                HoldReason::MigratorSilent { host }
+            }
+            HoldReason::Blocked {
                 obstacle: obstacle @ (Obstacle::BelowFloor { .. } | Obstacle::Restored { .. }),
-            } => Why::Misfit { obstacle, recovery: view.recovery().into() },
+            } => HoldReason::SchemaMismatch { obstacle, recovery: view.recovery().into() },
             why => why,
         };
         let is_active = |rollout: &Rollout| state.active == Some(rollout.id);
         let abortable = rollout.is_some_and(|rollout| {
-            is_active(rollout) && !rollout.is_protected() && !view.lacks_way_back(rollout)
+            is_active(rollout) && !rollout.is_protected() && !view.lacks_revert_path(rollout)
         });
         Self {
             service: service.clone(),
             rollout: rollout.map(|rollout| rollout.id),
             abortable,
-            restartable: matches!(why, Why::HostStuck { .. } | Why::HostFailed { .. }) && view.may_restart(),
+            restartable: matches!(why, HoldReason::HostStuck { .. } | HoldReason::HostFailed { .. })
+                && view.may_restart(),
             needs_person: false,
             why,
         }
@@ -77,33 +81,33 @@ impl Hold {
 
     /// Creates the hold for a halted rollout of this service.
     #[must_use]
-    pub fn of_halt(fleet: &Fleet, state: &Service, rollout: &Rollout, halt: &Halt) -> Self {
+    pub fn for_halt(fleet: &Fleet, state: &Service, rollout: &Rollout, halt: &Halt) -> Self {
         let view = fleet.view(&rollout.service, state);
         let target = rollout.target.as_ref().map(|target| &target.id);
         let why = match (halt, target) {
             (Halt::MigrationUnknown { host }, Some(release)) => {
-                Why::MigrationUnknown { host: host.clone(), release: release.clone() }
+                HoldReason::MigrationUnknown { host: host.clone(), release: release.clone() }
             }
-            _ if view.lacks_way_back(rollout) => {
-                Why::NoWayBack { reason: halt.to_string(), recovery: view.recovery().into() }
+            _ if view.lacks_revert_path(rollout) => {
+                HoldReason::NoRevertPath { reason: halt.to_string(), recovery: view.recovery().into() }
             }
             _ => {
                 let quarantined = target.filter(|target| state.quarantine.contains_key(*target));
-                Why::Halted {
+                HoldReason::Halted {
                     reason: halt.to_string(),
                     quarantined: quarantined.cloned(),
                     may_retry: view.retryable_migration(rollout).is_some(),
                 }
             }
         };
-        Self::of(&view, Some(rollout), why)
+        Self::new(&view, Some(rollout), why)
     }
 }
 
 /// The cause of a hold.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "why")]
-pub enum Why {
+pub enum HoldReason {
     /// A gate, an alarm or a freeze.
     Gate { wait: GateWait },
     /// A system change is blocked, or blocks this service.
@@ -115,9 +119,11 @@ pub enum Why {
     /// The contract or its backup has failed, or its result is unknown.
     ContractFailed { release: ReleaseId, reason: String },
     /// Halted after a migration that may have broken the previous release.
-    NoWayBack { reason: String, recovery: Box<Recovery> },
+    #[serde(rename = "no_way_back")]
+    NoRevertPath { reason: String, recovery: Box<Recovery> },
     /// The release is too old or too new for the database.
-    Misfit { obstacle: Obstacle, recovery: Box<Recovery> },
+    #[serde(rename = "misfit")]
+    SchemaMismatch { obstacle: Obstacle, recovery: Box<Recovery> },
     /// The service was stopped during the rollout, for a restore.
     Stopped { by: String },
     /// A new leader does not know yet which hosts are silent.
@@ -126,7 +132,8 @@ pub enum Why {
     Staging {
         host: HostId,
         /// The last fetch error.
-        trouble: Option<String>,
+        #[serde(rename = "trouble")]
+        error: Option<String>,
     },
     /// The host has the release, and requires more signatures for it.
     Unsigned {
@@ -201,7 +208,7 @@ pub enum Why {
     NoHosts,
 }
 
-impl Why {
+impl HoldReason {
     /// A short, stable name, as accepted by `deployinator explain`.
     #[must_use]
     pub fn name(&self) -> &'static str {
@@ -223,8 +230,8 @@ impl Why {
             Self::RetryLater { .. } => "retry_later",
             Self::WaveSoak { .. } => "wave_soak",
             Self::Paused { .. } => "paused",
-            Self::Halted { .. } | Self::NoWayBack { .. } => "halted",
-            Self::Blocked { obstacle } | Self::Misfit { obstacle, .. } => obstacle.name(),
+            Self::Halted { .. } | Self::NoRevertPath { .. } => "halted",
+            Self::Blocked { obstacle } | Self::SchemaMismatch { obstacle, .. } => obstacle.name(),
             Self::Stopped { .. } => "service_stopped",
             Self::ContractFailed { .. } => "contract_failed",
             Self::Queued { .. } => "queued",
@@ -266,13 +273,13 @@ impl Why {
     }
 }
 
-impl fmt::Display for Why {
+impl fmt::Display for HoldReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::LeaderLearning => f.write_str("the new leader is collecting status reports"),
-            Self::Staging { host, trouble: None } => write!(f, "{host} is fetching the release"),
-            Self::Staging { host, trouble: Some(trouble) } => {
-                write!(f, "{host} cannot fetch the release: {trouble}")
+            Self::Staging { host, error: None } => write!(f, "{host} is fetching the release"),
+            Self::Staging { host, error: Some(error) } => {
+                write!(f, "{host} cannot fetch the release: {error}")
             }
             Self::Unsigned { host, signed, .. } => write!(f, "{host} needs more signatures: {signed}"),
             Self::Secrets { host, missing } => write!(f, "{host} {missing}"),
@@ -315,7 +322,7 @@ impl fmt::Display for Why {
             }
             Self::WaveSoak { wave } => write!(f, "wave {} is soaking", wave.saturating_add(1)),
             Self::Paused { by } => write!(f, "paused by {by}"),
-            Self::Blocked { obstacle } | Self::Misfit { obstacle, .. } => obstacle.fmt(f),
+            Self::Blocked { obstacle } | Self::SchemaMismatch { obstacle, .. } => obstacle.fmt(f),
             Self::Stopped { by } => write!(f, "{by} has stopped the service"),
             Self::System { wait } => wait.fmt(f),
             Self::Gate { wait } => wait.fmt(f),
@@ -323,7 +330,7 @@ impl fmt::Display for Why {
             Self::ContractFailed { release, reason } => {
                 write!(f, "bin/contract of {release} is recorded as {reason}")
             }
-            Self::Halted { reason, .. } | Self::NoWayBack { reason, .. } => write!(f, "halted: {reason}"),
+            Self::Halted { reason, .. } | Self::NoRevertPath { reason, .. } => write!(f, "halted: {reason}"),
             Self::Queued { behind } => write!(f, "queued behind {behind}"),
             Self::ConfigurationDiffers { key, values } => {
                 let values = values

@@ -25,8 +25,8 @@ impl<'a> HostIndex<'a> {
     pub(super) fn new(fleet: &'a Fleet, sightings: &Sightings, now: Timestamp) -> Self {
         let mut members: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (host, record) in fleet.present() {
-            for (name, here) in &record.services {
-                members.entry(name).or_default().push((host, here.as_ref()));
+            for (name, host_service) in &record.services {
+                members.entry(name).or_default().push((host, host_service.as_ref()));
             }
         }
         let changing = fleet.hosts.iter().filter(|(_, record)| record.system_change().is_some());
@@ -37,7 +37,7 @@ impl<'a> HostIndex<'a> {
         }
     }
 
-    /// The same hosts as [`Fleet::declaring`], sorted by id.
+    /// The same hosts as [`Fleet::hosts_declaring`], sorted by id.
     pub(super) fn members(&self, service: &ServiceName) -> &[Member<'a>] {
         self.members.get(service).map_or(&[], Vec::as_slice)
     }

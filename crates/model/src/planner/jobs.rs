@@ -4,17 +4,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Hold, ServicePlanner, Sightings, Why};
+use super::{Hold, HoldReason, ServicePlanner, Sightings};
 use crate::{
     HostId, JobName, ServiceName, Timestamp,
     definition::Schedule,
-    fleet::{Act, Fleet, Job, JobStep, JobWait, Obstacle, View},
+    fleet::{Fleet, Job, JobStep, JobWait, Mutation, Obstacle, View},
     time::WallTime,
 };
 
 /// Clocks that differ by more than this count as wrong.
 pub const MAX_CLOCK_SKEW_MS: u64 = 120_000;
-/// A removed job's record is kept this long, so that it cannot repeat a due time if a push brings it back.
+/// A removed job's record is kept this long. If a push defines the job again, it then does not run a second time for
+/// a due time that was already handled.
 const RETENTION_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// The due times around a moment.
@@ -42,13 +43,13 @@ pub struct JobPlanner<'a> {
 
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct JobPlan {
-    pub acts: Vec<Act>,
-    pub outlooks: BTreeMap<(ServiceName, JobName), JobOutlook>,
+    pub mutations: Vec<Mutation>,
+    pub forecasts: BTreeMap<(ServiceName, JobName), JobForecast>,
 }
 
 /// When a job will run, for `status`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct JobOutlook {
+pub struct JobForecast {
     /// In the past if a due time is waiting to start.
     pub next: Option<WallTime>,
     /// Why the job could not start now, whether or not it is due.
@@ -64,31 +65,31 @@ impl JobPlanner<'_> {
             for job in defined.chain(service.jobs.keys()).collect::<BTreeSet<_>>() {
                 let view = self.fleet.view(name, service);
                 let record = service.jobs.get(job).cloned().unwrap_or_default();
-                let outlook = self.outlook(&view, job, &record);
-                if let Some(step) = self.step(&view, job, &record, &outlook) {
-                    plan.acts.push(Act::Job { service: name.clone(), job: job.clone(), step });
+                let forecast = self.forecast(&view, job, &record);
+                if let Some(step) = self.step(&view, job, &record, &forecast) {
+                    plan.mutations.push(Mutation::Job { service: name.clone(), job: job.clone(), step });
                 }
-                plan.outlooks.insert((name.clone(), job.clone()), outlook);
+                plan.forecasts.insert((name.clone(), job.clone()), forecast);
             }
         }
         plan
     }
 
-    fn outlook(&self, view: &View<'_>, job: &JobName, record: &Job) -> JobOutlook {
+    fn forecast(&self, view: &View<'_>, job: &JobName, record: &Job) -> JobForecast {
         let wait = self.choose_host(view, job).err();
-        let Some(schedule) = view.wanted_schedule(job) else { return JobOutlook { next: None, wait } };
+        let Some(schedule) = view.wanted_schedule(job) else { return JobForecast { next: None, wait } };
         let handled_until = view.job_handled_until(job);
         match (self.calendar)(schedule, self.wall.max(handled_until)) {
             Ok(times) => {
                 let can_be_due = record.schedule.as_ref() == Some(schedule) && record.running().is_none();
                 let due = times.latest.filter(|latest| can_be_due && *latest > handled_until);
-                JobOutlook { next: due.or(times.next), wait }
+                JobForecast { next: due.or(times.next), wait }
             }
-            Err(reason) => JobOutlook { next: None, wait: Some(JobWait::Unreadable(reason)) },
+            Err(reason) => JobForecast { next: None, wait: Some(JobWait::Unreadable(reason)) },
         }
     }
 
-    fn step(&self, view: &View<'_>, job: &JobName, record: &Job, outlook: &JobOutlook) -> Option<JobStep> {
+    fn step(&self, view: &View<'_>, job: &JobName, record: &Job, forecast: &JobForecast) -> Option<JobStep> {
         if let Some(run) = record.lock.as_ref().filter(|run| !run.started) {
             return view.check_job_start(run).is_err().then_some(JobStep::Revoke { fence: run.fence });
         }
@@ -99,12 +100,13 @@ impl JobPlanner<'_> {
         if record.schedule.as_ref() != schedule {
             return Some(JobStep::Reschedule { schedule: schedule.cloned(), now: self.wall });
         }
-        if outlook.wait == Some(JobWait::Undefined) {
+        if forecast.wait == Some(JobWait::Undefined) {
             return (self.wall.0.saturating_sub(record.handled_until.0) > RETENTION_MS)
                 .then_some(JobStep::Forget);
         }
-        let due = outlook.next.filter(|next| *next <= self.wall)?;
-        // This is decided after the run: while its host is silent, the job may long have ended.
+        let due = forecast.next.filter(|next| *next <= self.wall)?;
+        // Skip a due time that fell within the last run. This is decided only after the run, because a job on a silent
+        // host may have ended long ago.
         if record.last.as_ref().is_some_and(|last| due > last.began && due < last.ended) {
             return Some(JobStep::Skip { due });
         }
@@ -113,7 +115,7 @@ impl JobPlanner<'_> {
     }
 
     fn choose_host<'v>(&self, view: &View<'v>, job: &JobName) -> Result<&'v HostId, JobWait> {
-        // A new leader has not heard from all hosts yet. If this one is down, its grant is revoked.
+        // A host that has not reported to a new leader yet is eligible too. If it is down, its grant is revoked later.
         let host = view.choose_job_host(job, |host| !self.sightings.is_silent(host, self.now))?;
         if !self.is_clock_confirmed() {
             Err(JobWait::Clock)
@@ -126,22 +128,23 @@ impl JobPlanner<'_> {
         }
     }
 
-    /// Jobs that overlap each other could otherwise hold a schema change forever. One that a gate or a freeze holds
-    /// anyway has no priority.
+    /// Whether a schema change is waiting for running jobs. It takes priority over new runs, because overlapping jobs
+    /// could block it forever. A schema change that a gate or a freeze also holds gets no priority.
     fn is_database_waiting(&self, view: &View<'_>) -> bool {
         let is_gated = |hold: &Hold| {
-            let mut gates = self.holds.iter().filter(|other| matches!(other.why, Why::Gate { .. }));
+            let mut gates = self.holds.iter().filter(|other| matches!(other.why, HoldReason::Gate { .. }));
             gates.any(|gate| gate.service == hold.service && gate.rollout == hold.rollout)
         };
         self.holds.iter().any(|hold| match &hold.why {
-            Why::Blocked { obstacle: Obstacle::JobRunning { service, .. } } if !is_gated(hold) => {
-                view.sharing().any(|(name, _)| name == service || *name == hold.service)
+            HoldReason::Blocked { obstacle: Obstacle::JobRunning { service, .. } } if !is_gated(hold) => {
+                view.database_services().any(|(name, _)| name == service || *name == hold.service)
             }
             _ => false,
         })
     }
 
-    /// A leader whose clock is ahead would use up future due times.
+    /// Whether a majority of voters agree with the leader's clock. A leader whose clock is ahead would mark future due
+    /// times as handled, and the jobs would not run when those times really come.
     fn is_clock_confirmed(&self) -> bool {
         let voters = self.sightings.voters();
         let agrees = |voter: &&HostId| {
@@ -164,13 +167,13 @@ impl ServicePlanner<'_> {
                     job: run.job.clone(),
                     host: run.host.clone(),
                 };
-                self.hold(None, Why::Blocked { obstacle });
+                self.hold(None, HoldReason::Blocked { obstacle });
             }
         }
         for host in &service.unreported_job_hosts {
             if self.is_silent(host) {
                 let obstacle = Obstacle::JobsUnreported { service: self.name.clone(), host: host.clone() };
-                self.hold(None, Why::Blocked { obstacle });
+                self.hold(None, HoldReason::Blocked { obstacle });
             }
         }
     }

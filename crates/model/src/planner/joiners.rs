@@ -1,21 +1,22 @@
 //! Plans for hosts outside a rollout: joiners (P7) and returning hosts.
 
-use super::{ServicePlanner, Why};
+use super::{HoldReason, ServicePlanner};
 use crate::{
     HostId,
     fleet::{Availability, HostService, PartState, Rollout, Step},
 };
 
 impl ServicePlanner<'_> {
-    /// Converges hosts outside the active rollout on the last completed release. Once the rollout's canary wave has
-    /// soaked and no gate holds it, adds them to the rollout instead.
+    /// Moves hosts that are outside the active rollout to the last completed release. Once the rollout's canary wave
+    /// has soaked and no gate holds it, such hosts are added to the rollout instead.
     pub(super) fn plan_joiners(&mut self) {
-        let idle = self.service.last_completed().filter(|_| self.service.active.is_none());
-        let fits = idle.map_or(Ok(()), |completed| self.service.check_not_ahead(completed));
-        if !self.is_unblocked(None, fits) || self.service.stopped.is_some() {
+        let idle_release = self.service.last_completed().filter(|_| self.service.active.is_none());
+        let schema_check = idle_release.map_or(Ok(()), |completed| self.service.check_not_ahead(completed));
+        if !self.is_unblocked(None, schema_check) || self.service.stopped.is_some() {
             return;
         }
-        let active = self.service.active().filter(|active| active.paused.is_none() && active.takes_joiners());
+        let active =
+            self.service.active().filter(|active| active.paused.is_none() && active.accepts_joiners());
         let unfinished = active.into_iter().flat_map(Self::unfinished_wave_hosts);
         if self.sightings.first_report_wait(unfinished.clone(), self.now).is_some() {
             return; // The hold is already recorded.
@@ -24,7 +25,7 @@ impl ServicePlanner<'_> {
         let stalled = unfinished.clone().any(|host| self.is_silent(host));
         let is_down =
             self.service.is_down() || self.steps.iter().any(|step| matches!(step, Step::StopHost { .. }));
-        // A joiner would migrate the restored database again while the other hosts roll back.
+        // After a database restore, joiners must wait: they would migrate it again while the other hosts roll back.
         let is_restored = self.service.active.is_some()
             && self.service.last_completed().is_some_and(|it| self.service.is_migration_undone(it));
         let is_held = self.service.active().is_some_and(|active| self.is_held(active));
@@ -33,75 +34,92 @@ impl ServicePlanner<'_> {
         // A rollout without hosts adopts joiners even while held. Otherwise it would never reach its gate and report the hold.
         let adopting_rollout =
             active.filter(|rollout| is_progressing || rollout.has_no_hosts() || lacks_fallback);
-        for (host, here) in self.members() {
-            let free = here.change.is_none() && here.excluded.is_none() && here.parked.is_none();
-            let cannot_wait = is_held && !is_down && self.waits_without_release(host, here);
+        for (host, host_service) in self.members() {
+            let free = host_service.change.is_none()
+                && host_service.excluded.is_none()
+                && host_service.parked.is_none();
+            let cannot_wait = is_held && !is_down && self.waits_without_release(host, host_service);
             if !free || self.is_silent(host) || (self.is_in_rollout(host) && !cannot_wait) {
                 continue;
             }
-            if let Some(active) = adopting_rollout.filter(|_| self.sightings.heard(host)) {
+            if let Some(active) = adopting_rollout.filter(|_| self.sightings.has_reported(host)) {
                 self.steps.push(Step::Adopt { rollout: active.id, host: host.clone() });
                 continue;
             }
-            let needs_new_release = self.is_down_and_quarantined(here);
-            // A host that a downtime has left without a release needs the advice of the floor's hold.
-            let is_stranded =
-                here.current.is_none() && idle.is_some_and(|completed| !self.service.allows(completed));
-            let keeps_release = self.service.mixed && here.counted && !needs_new_release && !is_stranded;
+            let needs_new_release = self.is_down_and_quarantined(host_service);
+            // Do not skip a host that a downtime left without a release, so that the floor check below reports its hold.
+            let is_stranded = host_service.current.is_none()
+                && idle_release.is_some_and(|completed| !self.service.allows(completed));
+            let keeps_release =
+                self.service.mixed && host_service.counted && !needs_new_release && !is_stranded;
             let is_skipped = keeps_release || is_down || is_restored;
             let Some(wanted) = self.service.last_completed().filter(|_| !is_skipped) else {
                 if let Some(behind) =
-                    self.service.active.filter(|_| needs_new_release || here.current.is_none())
+                    self.service.active.filter(|_| needs_new_release || host_service.current.is_none())
                 {
-                    self.hold(None, Why::Queued { behind });
+                    self.hold(None, HoldReason::Queued { behind });
                 } else {
-                    self.hold_if_failed(host, here);
+                    self.hold_if_failed(host, host_service);
                 }
                 continue;
             };
             if !self.is_unblocked(None, self.view.check_floor(wanted)) {
                 continue;
             }
-            if here.current.as_ref().is_some_and(|it| (&it.id, it.secrets) == (&wanted.id, wanted.secrets)) {
-                self.hold_if_failed(host, here);
+            if host_service
+                .current
+                .as_ref()
+                .is_some_and(|it| (&it.id, it.secrets) == (&wanted.id, wanted.secrets))
+            {
+                self.hold_if_failed(host, host_service);
                 continue;
             }
-            if let Some((_, failure)) = here.failed.as_ref().filter(|(failed, _)| *failed == wanted.id) {
-                self.hold(None, Why::HostFailed { host: host.clone(), reason: failure.reason.clone() });
+            if let Some((_, failure)) =
+                host_service.failed.as_ref().filter(|(failed, _)| *failed == wanted.id)
+            {
+                self.hold(
+                    None,
+                    HoldReason::HostFailed { host: host.clone(), reason: failure.reason.clone() },
+                );
                 continue;
             }
-            if !self.is_responsive(None, host) || self.awaits_system(host, here) {
+            if !self.is_responsive(None, host) || self.awaits_system(host, host_service) {
                 continue;
             }
             if let Some(left) = self.sightings.retry_in(self.name, host, self.now) {
-                let reason = here.abandoned_reason.clone().unwrap_or_default();
-                self.hold_until(None, Why::RetryLater { host: host.clone(), reason }, Some(left));
+                let reason = host_service.abandoned_reason.clone().unwrap_or_default();
+                self.hold_until(None, HoldReason::RetryLater { host: host.clone(), reason }, Some(left));
             } else if !self.is_staged(host, wanted) {
                 self.hold(None, self.why_not_staged(host, wanted));
             } else if self.has_drained(None, host, Some(wanted))
                 && self.migrate_on(None, host, wanted)
-                && self.reserve_capacity(None, host, self.service.converge_slots(here, self.budget.limit))
+                && self.reserve_capacity(
+                    None,
+                    host,
+                    self.service.converge_slots(host_service, self.budget.limit),
+                )
             {
                 self.steps.push(Step::Converge { host: host.clone() });
             }
         }
     }
 
-    /// Records a hold for a host that is still out of service after a failed release. This happens when its revert
-    /// failed and its slot was force-released, or the grant that took it over was revoked.
-    fn hold_if_failed(&mut self, host: &HostId, here: &HostService) {
-        let out = here.availability == Availability::Out && here.current.is_some();
-        let failure = here.failed.as_ref().map(|(_, failure)| &failure.reason);
-        if let Some(reason) = failure.or(here.out_reason.as_ref().filter(|_| here.was_stuck)).filter(|_| out)
+    /// Records a hold for a host that is still out of service after a failed release. This happens when a stuck host
+    /// has lost its slot: the slot was force-released, or a later rollout took it over and that grant was revoked.
+    fn hold_if_failed(&mut self, host: &HostId, host_service: &HostService) {
+        let out = host_service.availability == Availability::Out && host_service.current.is_some();
+        let failure = host_service.failed.as_ref().map(|(_, failure)| &failure.reason);
+        if let Some(reason) =
+            failure.or(host_service.out_reason.as_ref().filter(|_| host_service.was_stuck)).filter(|_| out)
         {
-            self.hold(None, Why::HostFailed { host: host.clone(), reason: reason.clone() });
+            self.hold(None, HoldReason::HostFailed { host: host.clone(), reason: reason.clone() });
         }
     }
 
     /// Whether the host is out of service on a quarantined release, so that only another release can restore it.
-    fn is_down_and_quarantined(&self, here: &HostService) -> bool {
-        let current = here.current_id();
-        here.availability == Availability::Out
+    fn is_down_and_quarantined(&self, host_service: &HostService) -> bool {
+        let current = host_service.current_id();
+        host_service.availability == Availability::Out
             && current.is_some_and(|current| self.service.quarantine.contains_key(current))
     }
 
@@ -116,8 +134,8 @@ impl ServicePlanner<'_> {
     }
 
     /// Whether the host runs nothing while the rollout waits, although a release has completed.
-    fn waits_without_release(&self, host: &HostId, here: &HostService) -> bool {
-        self.service.active().is_some_and(|active| active.leaves_empty(host, here))
+    fn waits_without_release(&self, host: &HostId, host_service: &HostService) -> bool {
+        self.service.active().is_some_and(|active| active.leaves_empty(host, host_service))
             && self.service.last_completed().is_some()
             && !self
                 .steps

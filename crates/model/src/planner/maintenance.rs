@@ -2,46 +2,49 @@
 
 use std::collections::BTreeSet;
 
-use super::{ServicePlanner, Why};
+use super::{HoldReason, ServicePlanner};
 use crate::{
     HostId,
-    fleet::{Act, Fleet, HostService, LEVEL_3, Step},
+    fleet::{Fleet, HostService, LEVEL_3, Mutation, Step},
 };
 
 /// Plans the drains that cover several services of a host. Each host gets all the slots that it needs, or none.
-pub(super) fn drain_hosts(fleet: &Fleet, planners: &mut [ServicePlanner]) -> Vec<Act> {
+pub(super) fn drain_hosts(fleet: &Fleet, planners: &mut [ServicePlanner]) -> Vec<Mutation> {
     let hosts: BTreeSet<HostId> = planners.iter().flat_map(|planner| planner.joint_drains.clone()).collect();
-    let mut acts = Vec::new();
+    let mut mutations = Vec::new();
     for host in hosts {
         let services = fleet.awaiting_drain(&host);
-        let mut concerned: Vec<_> = planners.iter_mut().filter(|it| services.contains(&it.name)).collect();
+        let mut affected: Vec<_> = planners.iter_mut().filter(|it| services.contains(&it.name)).collect();
         // Do not short-circuit, so that every service records its hold.
-        let ready =
-            concerned.iter_mut().map(|planner| planner.could_drain(&host)).filter(|could| *could).count();
-        if ready == concerned.len() {
-            for planner in concerned {
+        let ready = affected
+            .iter_mut()
+            .map(|planner| planner.could_drain(&host))
+            .filter(|is_ready| *is_ready)
+            .count();
+        if ready == affected.len() {
+            for planner in affected {
                 planner.reserve_capacity(None, &host, planner.budget.limit);
             }
-            acts.push(Act::ParkHost { host });
+            mutations.push(Mutation::ParkHost { host });
         }
     }
-    acts
+    mutations
 }
 
 impl ServicePlanner<'_> {
     /// Takes drained hosts out of service, or all hosts if the service is stopped.
     pub(super) fn maintain(&mut self) {
         let slots = self.budget.limit;
-        for (host, here) in self.members() {
+        for (host, host_service) in self.members() {
             if self.service.stopped.is_some() {
-                if here.awaits_stop() && self.may_leave(host, here) {
+                if host_service.awaits_stop() && self.may_leave(host, host_service) {
                     self.steps.push(Step::Park { host: host.clone() });
                 }
-            } else if here.parked.is_none() || here.change.is_some() {
+            } else if host_service.parked.is_none() || host_service.change.is_some() {
                 // The host is not being drained, already has its slot, or must finish another change first.
-            } else if LEVEL_3 <= self.fleet.level && 1 < self.fleet.awaiting_drain(host).len() {
+            } else if self.fleet.level >= LEVEL_3 && self.fleet.awaiting_drain(host).len() > 1 {
                 self.joint_drains.push(host.clone());
-            } else if self.may_leave(host, here) && self.reserve_capacity(None, host, slots) {
+            } else if self.may_leave(host, host_service) && self.reserve_capacity(None, host, slots) {
                 self.steps.push(Step::Park { host: host.clone() });
             }
         }
@@ -49,20 +52,23 @@ impl ServicePlanner<'_> {
 
     /// Whether the host could get a slot now. Reserves nothing.
     fn could_drain(&mut self, host: &HostId) -> bool {
-        let Some(here) = self.here(host).filter(|here| here.change.is_none()) else { return false };
+        let Some(host_service) = self.host_service(host).filter(|host_service| host_service.change.is_none())
+        else {
+            return false;
+        };
         let slots = self.budget.limit;
-        self.may_leave(host, here)
-            && (self.budget.check(here, slots).is_ok() || self.reserve_capacity(None, host, slots))
+        self.may_leave(host, host_service)
+            && (self.budget.check(host_service, slots).is_ok() || self.reserve_capacity(None, host, slots))
     }
 
     /// Whether the host is responsive and not in a retry backoff. Otherwise records a hold.
-    pub(super) fn may_leave(&mut self, host: &HostId, here: &HostService) -> bool {
+    pub(super) fn may_leave(&mut self, host: &HostId, host_service: &HostService) -> bool {
         if !self.is_responsive(None, host) {
             return false;
         }
         let Some(left) = self.sightings.retry_in(self.name, host, self.now) else { return true };
-        let reason = here.abandoned_reason.clone().unwrap_or_default();
-        self.hold_until(None, Why::RetryLater { host: host.clone(), reason }, Some(left));
+        let reason = host_service.abandoned_reason.clone().unwrap_or_default();
+        self.hold_until(None, HoldReason::RetryLater { host: host.clone(), reason }, Some(left));
         false
     }
 }

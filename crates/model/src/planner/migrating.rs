@@ -1,6 +1,6 @@
 //! Chooses when and on which host `bin/migrate` runs.
 
-use super::{ServicePlanner, Why};
+use super::{HoldReason, ServicePlanner};
 use crate::{
     HostId, Release,
     fleet::{MigrationState, PartState, Rollout, Step, Task},
@@ -21,7 +21,7 @@ impl ServicePlanner<'_> {
             pending.map(|(host, _)| host).partition(|host| self.is_silent(host));
         if hosts.is_empty() && !silent.is_empty() {
             for host in silent {
-                self.hold(Some(rollout), Why::HostSilent { host: host.clone(), holds_slot: false });
+                self.hold(Some(rollout), HoldReason::HostSilent { host: host.clone(), holds_slot: false });
             }
             return;
         }
@@ -52,10 +52,10 @@ impl ServicePlanner<'_> {
             }
             MigrationState::Running { host, .. } => self.why_locked(host),
             MigrationState::Failed { .. } => {
-                Why::MigrationFailed { host: host.clone(), release: release.id.clone() }
+                HoldReason::MigrationFailed { host: host.clone(), release: release.id.clone() }
             }
             MigrationState::Unknown { host, .. } => {
-                Why::MigrationUnknown { host: host.clone(), release: release.id.clone() }
+                HoldReason::MigrationUnknown { host: host.clone(), release: release.id.clone() }
             }
         };
         self.hold(rollout, why);
@@ -63,13 +63,13 @@ impl ServicePlanner<'_> {
     }
 
     /// The hold for the holder of the migration lock.
-    pub(super) fn why_locked(&self, host: &HostId) -> Why {
-        let (host, task) =
-            (host.clone(), self.service.migration_lock.as_ref().map(|lock| lock.task).unwrap_or_default());
+    pub(super) fn why_locked(&self, host: &HostId) -> HoldReason {
+        let host = host.clone();
+        let task = self.service.migration_lock.as_ref().map(|lock| lock.task).unwrap_or_default();
         match task {
-            _ if self.is_silent(&host) => Why::HostSilent { host, holds_slot: true },
-            Task::Migrate => Why::Migrating { host },
-            _ => Why::RunningTask { host, task },
+            _ if self.is_silent(&host) => HoldReason::HostSilent { host, holds_slot: true },
+            Task::Migrate => HoldReason::Migrating { host },
+            _ => HoldReason::RunningTask { host, task },
         }
     }
 
@@ -82,11 +82,11 @@ impl ServicePlanner<'_> {
         }
         // A migration must be compatible with the release in service, but may break an older one that is still
         // retiring.
-        let retiring = self.members().find_map(|(other, here)| {
+        let retiring = self.members().find_map(|(other, host_service)| {
             let shares = other == host || self.service.policy.migrate == MigratePer::Fleet;
-            let counts = shares && here.excluded.is_none() && !self.is_silent(other);
-            let release = here.overlap.retiring.as_ref().filter(|_| counts)?;
-            Some(Why::Retiring { host: other.clone(), release: release.clone() })
+            let counts = shares && host_service.excluded.is_none() && !self.is_silent(other);
+            let release = host_service.overlap.retiring.as_ref().filter(|_| counts)?;
+            Some(HoldReason::Retiring { host: other.clone(), release: release.clone() })
         });
         if let Some(why) = retiring {
             return self.hold(rollout, why);
@@ -95,13 +95,16 @@ impl ServicePlanner<'_> {
             Step::GrantMigration { host, .. } => Some(host.clone()),
             _ => None,
         });
-        let reason = self.here(host).and_then(|here| here.abandoned_reason.clone()).unwrap_or_default();
+        let reason = self
+            .host_service(host)
+            .and_then(|host_service| host_service.abandoned_reason.clone())
+            .unwrap_or_default();
         let backoff = self.sightings.retry_in(self.name, host, self.now);
         match granted {
             _ if backoff.is_some() => {
-                self.hold_until(rollout, Why::RetryLater { host: host.clone(), reason }, backoff);
+                self.hold_until(rollout, HoldReason::RetryLater { host: host.clone(), reason }, backoff);
             }
-            Some(host) => self.hold(rollout, Why::Migrating { host }),
+            Some(host) => self.hold(rollout, HoldReason::Migrating { host }),
             None if !self.is_staged(host, release) => {
                 self.hold(rollout, self.why_not_staged(host, release));
             }
@@ -109,7 +112,7 @@ impl ServicePlanner<'_> {
                 .check_backs_up(host, release)
                 .and_then(|()| self.view.check_task(Task::Migrate, release)) =>
             {
-                self.hold(rollout, Why::Blocked { obstacle });
+                self.hold(rollout, HoldReason::Blocked { obstacle });
             }
             None => self.steps.push(Step::GrantMigration { host: host.clone(), release: release.id.clone() }),
         }
@@ -118,11 +121,11 @@ impl ServicePlanner<'_> {
     /// Records a hold for each migration with an unknown result. Returns whether there are any.
     pub(super) fn hold_unknown_migrations(&mut self, rollout: &Rollout) -> bool {
         let Some(target) = &rollout.target else { return false };
-        let Some(known) = self.service.migrations.get(&target.id) else { return false };
+        let Some(migrations) = self.service.migrations.get(&target.id) else { return false };
         let mut any = false;
-        for (_, state) in known.states() {
+        for (_, state) in migrations.states() {
             if let MigrationState::Unknown { host, .. } = state {
-                let why = Why::MigrationUnknown { host: host.clone(), release: target.id.clone() };
+                let why = HoldReason::MigrationUnknown { host: host.clone(), release: target.id.clone() };
                 self.hold(Some(rollout), why);
                 any = true;
             }

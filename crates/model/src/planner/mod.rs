@@ -37,14 +37,14 @@ pub use self::{
         gate_statuses, wanted_alarms, wanted_windows,
     },
     handoff::Successors,
-    hold::{GateWait, Hold, SystemWait, TimedHold, Why},
+    hold::{GateWait, Hold, HoldReason, SystemWait, TimedHold},
     preview::{Forecast, Preview, preview},
     sightings::Sightings,
 };
 use crate::{
     HostId, Release, ServiceName, Timestamp,
     fleet::{
-        Act, Availability, Fleet, HANDOFF_LEVEL, HostService, LEVEL_4, PhaseKind, Rollout, RolloutPhase,
+        Availability, Fleet, HANDOFF_LEVEL, HostService, LEVEL_4, Mutation, PhaseKind, Rollout, RolloutPhase,
         Service, Step, Timer, View, supported_level,
     },
 };
@@ -53,7 +53,7 @@ use crate::{
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Plan {
     /// The commands to propose, in order.
-    pub acts: Vec<Act>,
+    pub mutations: Vec<Mutation>,
     /// Every hold, with the time until its deadline if it has one.
     pub holds: Vec<(Hold, Option<Duration>)>,
     /// When to plan again, even if nothing changes.
@@ -68,9 +68,9 @@ pub fn plan(fleet: &Fleet, sightings: &Sightings, now: Timestamp) -> Plan {
     let mut plan = Plan { wake: sightings.next_silence(fleet, now), ..Plan::default() };
     let index = HostIndex::new(fleet, sightings, now);
     for host in &index.silent {
-        let known = fleet.hosts.get(host).into_iter().flat_map(|host| host.services.values());
-        if known.into_iter().any(|here| here.availability != Availability::Unknown) {
-            plan.acts.push(Act::Silent { host: host.clone() });
+        let host_services = fleet.hosts.get(host).into_iter().flat_map(|host| host.services.values());
+        if host_services.into_iter().any(|host_service| host_service.availability != Availability::Unknown) {
+            plan.mutations.push(Mutation::MarkSilent { host: host.clone() });
         }
     }
     if let Some(level) = fleet.present().map(|(_, host)| host.level.min(supported_level())).min()
@@ -80,7 +80,7 @@ pub fn plan(fleet: &Fleet, sightings: &Sightings, now: Timestamp) -> Plan {
     {
         match sightings.awaits_voters(fleet, now) {
             Some(deadline) => plan.wake = earliest(plan.wake, Some(deadline)),
-            None => plan.acts.push(Act::RaiseLevel { level }),
+            None => plan.mutations.push(Mutation::RaiseLevel { level }),
         }
     }
     let planner = |(name, service)| ServicePlanner::new(fleet, name, service, sightings, &index, now);
@@ -89,20 +89,21 @@ pub fn plan(fleet: &Fleet, sightings: &Sightings, now: Timestamp) -> Plan {
     let drains = maintenance::drain_hosts(fleet, &mut planners);
     for mut planner in planners {
         planner.plan_joiners_and_contract();
-        let (name, service) = (planner.name, planner.service);
+        let name = planner.name;
+        let service = planner.service;
         plan.wake = earliest(plan.wake, planner.wake);
         plan.holds.extend(planner.take_holds());
         if let Some(active) =
-            service.active.filter(|_| HANDOFF_LEVEL <= fleet.level && !planner.next.hosts.is_empty())
+            service.active.filter(|_| fleet.level >= HANDOFF_LEVEL && !planner.next.hosts.is_empty())
         {
             plan.successors.0.insert(name.clone(), (active, planner.next));
         }
-        // Any log entry starts a deferred undo, so an empty plan is enough.
+        // A rollback that was deferred starts when the next log entry is applied, so propose even an empty plan.
         let awaits_undo = service
             .active()
-            .is_some_and(|active| LEVEL_4 <= fleet.level && planner.view.ended_member(active).is_some());
+            .is_some_and(|active| fleet.level >= LEVEL_4 && planner.view.ended_member(active).is_some());
         if !planner.steps.is_empty() || awaits_undo {
-            plan.acts.push(Act::Plan {
+            plan.mutations.push(Mutation::Plan {
                 service: name.clone(),
                 planned_at: service.changed,
                 steps: planner.steps,
@@ -110,7 +111,7 @@ pub fn plan(fleet: &Fleet, sightings: &Sightings, now: Timestamp) -> Plan {
         }
     }
     // Drains go last, because they modify their services and would invalidate those services' plans.
-    plan.acts.extend(drains);
+    plan.mutations.extend(drains);
     plan
 }
 
@@ -188,7 +189,7 @@ impl<'a> ServicePlanner<'a> {
     /// Plans joiners and contracts with the remaining slots.
     fn plan_joiners_and_contract(&mut self) {
         self.plan_joiners();
-        self.contract();
+        self.plan_contract();
         self.hold_lost_jobs();
         self.record_held();
         self.hold_changing_hosts(self.service.active());
@@ -198,20 +199,21 @@ impl<'a> ServicePlanner<'a> {
         if let Some(by) = &self.service.stopped {
             let why = match &rollout.phase {
                 RolloutPhase::Halted { why, .. } => {
-                    Some(Hold::of_halt(self.fleet, self.service, rollout, why).why)
+                    Some(Hold::for_halt(self.fleet, self.service, rollout, why).why)
                 }
                 _ => None,
             };
-            // Keep the steps of the restore on the screen.
-            let why = why.filter(|why| matches!(why, Why::NoWayBack { .. }));
-            return self.hold(Some(rollout), why.unwrap_or_else(|| Why::Stopped { by: by.attribution() }));
+            // Prefer the hold whose advice lists the steps of the restore, so that `status` keeps showing them.
+            let why = why.filter(|why| matches!(why, HoldReason::NoRevertPath { .. }));
+            return self
+                .hold(Some(rollout), why.unwrap_or_else(|| HoldReason::Stopped { by: by.attribution() }));
         }
         let is_rolling = rollout.phase == RolloutPhase::Rolling && rollout.paused.is_none();
         if !is_rolling && self.stop_for_alarm(rollout) {
             return;
         }
         if let Some(by) = &rollout.paused {
-            self.hold(Some(rollout), Why::Paused { by: by.attribution() });
+            self.hold(Some(rollout), HoldReason::Paused { by: by.attribution() });
             return;
         }
         match &rollout.phase {
@@ -220,7 +222,7 @@ impl<'a> ServicePlanner<'a> {
             RolloutPhase::Rolling => self.roll(rollout),
             RolloutPhase::Halted { why, .. } => {
                 if !self.hold_unknown_migrations(rollout) {
-                    let hold = Hold::of_halt(self.fleet, self.service, rollout, why);
+                    let hold = Hold::for_halt(self.fleet, self.service, rollout, why);
                     self.hold(Some(rollout), hold.why);
                 }
             }
@@ -233,8 +235,8 @@ impl<'a> ServicePlanner<'a> {
         let may_supersede = self.view.may_stage_next();
         let paused = self.service.active().and_then(|active| active.paused.as_ref());
         match paused {
-            _ if !may_supersede => self.hold(Some(next), Why::Queued { behind }),
-            Some(by) => self.hold(Some(next), Why::Paused { by: by.attribution() }),
+            _ if !may_supersede => self.hold(Some(next), HoldReason::Queued { behind }),
+            Some(by) => self.hold(Some(next), HoldReason::Paused { by: by.attribution() }),
             None => (),
         }
         match &next.phase {
@@ -243,19 +245,19 @@ impl<'a> ServicePlanner<'a> {
                 self.drop_superseded_takeovers(next);
             }
             RolloutPhase::Halted { why, .. } => {
-                let hold = Hold::of_halt(self.fleet, self.service, next, why);
+                let hold = Hold::for_halt(self.fleet, self.service, next, why);
                 self.hold(Some(next), hold.why);
             }
             _ => (),
         }
     }
 
-    fn hold(&mut self, rollout: Option<&Rollout>, why: Why) {
+    fn hold(&mut self, rollout: Option<&Rollout>, why: HoldReason) {
         self.hold_until(rollout, why, None);
     }
 
-    fn hold_until(&mut self, rollout: Option<&Rollout>, why: Why, ends_in: Option<Duration>) {
-        let hold = Hold::of(&self.view, rollout, why);
+    fn hold_until(&mut self, rollout: Option<&Rollout>, why: HoldReason, ends_in: Option<Duration>) {
+        let hold = Hold::new(&self.view, rollout, why);
         if !self.seen_holds.insert(hold.clone()) {
             return;
         }
@@ -276,7 +278,7 @@ impl<'a> ServicePlanner<'a> {
         }
         let left = self.sightings.first_report_wait(self.members().map(|(host, _)| host), self.now);
         if left.is_some() {
-            self.hold_until(None, Why::LeaderLearning, left);
+            self.hold_until(None, HoldReason::LeaderLearning, left);
         }
     }
 
@@ -287,22 +289,28 @@ impl<'a> ServicePlanner<'a> {
             return false;
         }
         if self.is_silent(host) {
-            self.hold(rollout, Why::HostSilent { host: host.clone(), holds_slot: false });
+            self.hold(rollout, HoldReason::HostSilent { host: host.clone(), holds_slot: false });
             return false;
         }
-        let heard = self.sightings.heard(host);
-        if !heard {
-            self.hold_until(None, Why::LeaderLearning, self.sightings.first_report_wait([host], self.now));
+        let has_reported = self.sightings.has_reported(host);
+        if !has_reported {
+            self.hold_until(
+                None,
+                HoldReason::LeaderLearning,
+                self.sightings.first_report_wait([host], self.now),
+            );
         }
-        heard
+        has_reported
     }
 
     /// Whether the host has no retiring release that blocks a change to `to`. Otherwise records a hold.
     fn has_drained(&mut self, rollout: Option<&Rollout>, host: &HostId, to: Option<&Release>) -> bool {
-        let Some(release) = self.here(host).and_then(|here| here.drains_before(self.service, to)) else {
+        let Some(release) =
+            self.host_service(host).and_then(|host_service| host_service.drains_before(self.service, to))
+        else {
             return true;
         };
-        self.hold(rollout, Why::Retiring { host: host.clone(), release: release.clone() });
+        self.hold(rollout, HoldReason::Retiring { host: host.clone(), release: release.clone() });
         false
     }
 
@@ -315,7 +323,7 @@ impl<'a> ServicePlanner<'a> {
             if rollout.paused.is_some() || self.sightings.is_stopped(self.name, rollout.id, timer) {
                 continue;
             }
-            if INTERVAL <= uncommitted {
+            if uncommitted >= INTERVAL {
                 let elapsed_ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
                 self.steps.push(Step::Elapsed { rollout: rollout.id, timer, elapsed_ms });
             } else {
@@ -328,7 +336,7 @@ impl<'a> ServicePlanner<'a> {
         self.members.iter().copied()
     }
 
-    fn here(&self, host: &HostId) -> Option<&'a HostService> {
+    fn host_service(&self, host: &HostId) -> Option<&'a HostService> {
         let position = self.members.binary_search_by_key(&host, |(member, _)| member).ok()?;
         Some(self.members[position].1)
     }
@@ -338,43 +346,52 @@ impl<'a> ServicePlanner<'a> {
     }
 
     fn is_staged(&self, host: &HostId, release: &Release) -> bool {
-        self.here(host).is_some_and(|here| self.service.is_staged(host, here, release))
+        self.host_service(host)
+            .is_some_and(|host_service| self.service.is_staged(host, host_service, release))
     }
 
-    fn stage_trouble(&self, host: &HostId, release: &Release) -> Option<String> {
-        self.here(host)?.stage_trouble.get(&release.id).cloned()
+    fn staging_error(&self, host: &HostId, release: &Release) -> Option<String> {
+        self.host_service(host)?.staging_errors.get(&release.id).cloned()
     }
 
     /// The hold for a host that has a slot.
-    fn why_changing(&self, host: &HostId, here: &HostService) -> Why {
+    fn why_changing(&self, host: &HostId, host_service: &HostService) -> HoldReason {
         let host = host.clone();
         if !self.name.is_system() && self.changes_system(&host) {
-            return Why::System { wait: SystemWait::Changing(host) };
+            return HoldReason::System { wait: SystemWait::Changing(host) };
         }
-        if self.lost_in(&host, here).is_some_and(|left| !left.is_zero()) {
-            return Why::System { wait: SystemWait::Away(host) };
+        if self.time_until_lost(&host, host_service).is_some_and(|left| !left.is_zero()) {
+            return HoldReason::System { wait: SystemWait::Away(host) };
         }
         if self.is_silent(&host) {
-            return Why::HostSilent { host, holds_slot: true };
+            return HoldReason::HostSilent { host, holds_slot: true };
         }
-        if here.is_stuck() {
-            return Why::HostStuck { host, reason: here.out_reason.clone().unwrap_or_default() };
+        if host_service.is_stuck() {
+            return HoldReason::HostStuck {
+                host,
+                reason: host_service.out_reason.clone().unwrap_or_default(),
+            };
         }
-        let phase = here.change.as_ref().map_or(PhaseKind::Steady, |change| change.phase);
-        Why::Changing { host, phase }
+        let phase = host_service.change.as_ref().map_or(PhaseKind::Steady, |change| change.phase);
+        HoldReason::Changing { host, phase }
     }
 
-    fn is_changing(&self, here: &HostService) -> bool {
-        let stays_parked = |phase| phase == PhaseKind::Parked && here.is_wanted_out(self.service);
-        here.change.as_ref().is_some_and(|change| !stays_parked(change.phase))
+    fn is_changing(&self, host_service: &HostService) -> bool {
+        let stays_parked =
+            |phase| phase == PhaseKind::Parked && host_service.is_drained_or_stopped(self.service);
+        host_service.change.as_ref().is_some_and(|change| !stays_parked(change.phase))
     }
 
     /// Records a hold for every host with a change in progress.
     fn hold_changing_hosts(&mut self, rollout: Option<&Rollout>) {
-        for (host, here) in self.members() {
-            if self.is_changing(here) {
-                let why = self.why_changing(host, here);
-                self.hold_until(rollout, why, self.lost_in(host, here).filter(|left| !left.is_zero()));
+        for (host, host_service) in self.members() {
+            if self.is_changing(host_service) {
+                let why = self.why_changing(host, host_service);
+                self.hold_until(
+                    rollout,
+                    why,
+                    self.time_until_lost(host, host_service).filter(|left| !left.is_zero()),
+                );
             }
         }
     }

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::{Hold, ServicePlanner, SystemWait, Why};
+use super::{Hold, HoldReason, ServicePlanner, SystemWait};
 use crate::{
     HostId, Policy, ReleaseId, ServiceName,
     fleet::{
@@ -17,12 +17,12 @@ use crate::{
 const PERSISTENT_FAILURES: u32 = 5;
 
 impl Hold {
-    /// Whether the host has been joining far beyond the deadline, which also needs a person. A host suspends that
-    /// deadline while its target group is unused. `phase` and `elapsed` are from its status report, which the planner
-    /// does not see.
+    /// Whether the host has been joining the balancer for more than twice its deadline, which also needs a person. This
+    /// can happen because a host suspends that deadline while its target group is unused. The caller takes `phase` and
+    /// `elapsed` from the host's status report, which the planner does not see.
     #[must_use]
     pub fn is_stalled(&self, policy: &Policy, phase: PhaseKind, elapsed: Duration) -> bool {
-        matches!(self.why, Why::Changing { .. })
+        matches!(self.why, HoldReason::Changing { .. })
             && !self.service.is_system()
             && phase == PhaseKind::Joining
             && policy.deadlines.join.saturating_mul(2) < elapsed
@@ -39,47 +39,47 @@ impl ServicePlanner<'_> {
         holds
     }
 
-    fn needs_person(&self, why: &Why, has_deadline: bool) -> bool {
+    fn needs_person(&self, why: &HoldReason, has_deadline: bool) -> bool {
         match why {
-            Why::ConfigurationDiffers { .. }
-            | Why::ContractFailed { .. }
-            | Why::Halted { .. }
-            | Why::HostFailed { .. }
-            | Why::Misfit { .. }
-            | Why::Stopped { .. }
-            | Why::MigrationFailed { .. }
-            | Why::MigrationUnknown { .. }
-            | Why::MigratorSilent { .. }
-            | Why::NoHosts
-            | Why::NoWayBack { .. }
-            | Why::Paused { .. }
-            | Why::Unsigned { .. } => true,
-            Why::LeaderLearning
-            | Why::Migrating { .. }
-            | Why::Queued { .. }
-            | Why::Retiring { .. }
-            | Why::RunningTask { .. }
-            | Why::WaveSoak { .. } => false,
-            Why::HostStuck { host, .. } => !self.awaits_takeover(host),
-            Why::HostSilent { .. } => !has_deadline,
-            Why::Staging { trouble, .. } => trouble.is_some() && !has_deadline,
-            Why::Secrets { missing: MissingSecrets::Trouble(_), .. } => !has_deadline,
-            Why::Secrets { missing, .. } => *missing != MissingSecrets::Fetching,
-            Why::RetryLater { host, .. } => self.keeps_failing(host),
+            HoldReason::ConfigurationDiffers { .. }
+            | HoldReason::ContractFailed { .. }
+            | HoldReason::Halted { .. }
+            | HoldReason::HostFailed { .. }
+            | HoldReason::SchemaMismatch { .. }
+            | HoldReason::Stopped { .. }
+            | HoldReason::MigrationFailed { .. }
+            | HoldReason::MigrationUnknown { .. }
+            | HoldReason::MigratorSilent { .. }
+            | HoldReason::NoHosts
+            | HoldReason::NoRevertPath { .. }
+            | HoldReason::Paused { .. }
+            | HoldReason::Unsigned { .. } => true,
+            HoldReason::LeaderLearning
+            | HoldReason::Migrating { .. }
+            | HoldReason::Queued { .. }
+            | HoldReason::Retiring { .. }
+            | HoldReason::RunningTask { .. }
+            | HoldReason::WaveSoak { .. } => false,
+            HoldReason::HostStuck { host, .. } => !self.awaits_takeover(host),
+            HoldReason::HostSilent { .. } => !has_deadline,
+            HoldReason::Staging { error: trouble, .. } => trouble.is_some() && !has_deadline,
+            HoldReason::Secrets { missing: MissingSecrets::FetchFailed(_), .. } => !has_deadline,
+            HoldReason::Secrets { missing, .. } => *missing != MissingSecrets::Fetching,
+            HoldReason::RetryLater { host, .. } => self.keeps_failing(host),
             // Each retry passes through these phases. Keep the flag set during them, so that an alert's timer is not reset.
-            Why::Changing { host, phase } => {
+            HoldReason::Changing { host, phase } => {
                 matches!(phase, PhaseKind::Granted | PhaseKind::Draining | PhaseKind::Aborting)
                     && self.keeps_failing(host)
             }
-            Why::NoFreeSlot { limit, holders, .. } => {
+            HoldReason::NoFreeSlot { limit, holders, .. } => {
                 self.stays_full(self.name, holders.iter().map(|(host, _)| host), *limit)
             }
-            Why::BudgetSpent { out, limit } => {
+            HoldReason::BudgetSpent { out, limit } => {
                 self.stays_full(self.name, out.iter().map(|(host, _)| host), *limit)
             }
-            Why::Blocked { obstacle } => self.obstacle_needs_person(obstacle),
-            Why::Gate { wait } => wait.needs_person(),
-            Why::System { wait } => self.system_needs_person(wait),
+            HoldReason::Blocked { obstacle } => self.obstacle_needs_person(obstacle),
+            HoldReason::Gate { wait } => wait.needs_person(),
+            HoldReason::System { wait } => self.system_needs_person(wait),
         }
     }
 
@@ -94,7 +94,7 @@ impl ServicePlanner<'_> {
                 self.is_missing(host)
             }
             Obstacle::OldRelease { host, service, release } => self.keeps_release(service, host, release),
-            // The contract waits for this service's hosts, whose rollout waits for the contract.
+            // A deadlock: the contract waits for this service's hosts, whose rollout waits for the contract.
             Obstacle::ContractPending { generation, .. } if self.keeps_generation_below(*generation) => true,
             Obstacle::ContractPending { service, .. } => {
                 self.fleet.services.get(service).is_some_and(|service| {
@@ -109,8 +109,9 @@ impl ServicePlanner<'_> {
     }
 
     fn keeps_generation_below(&self, generation: u32) -> bool {
-        self.members().any(|(host, here)| {
-            here.current
+        self.members().any(|(host, host_service)| {
+            host_service
+                .current
                 .as_ref()
                 .is_some_and(|it| it.generation() < generation && self.keeps_release(self.name, host, &it.id))
         })
@@ -137,15 +138,18 @@ impl ServicePlanner<'_> {
         let mut open = [self.service.active(), self.service.next().filter(|_| self.view.may_stage_next())]
             .into_iter()
             .flatten();
-        self.here(host).is_some_and(|here| {
+        self.host_service(host).is_some_and(|host_service| {
             open.any(|it| {
-                it.has_host(host) && it.takes_over(here) && !it.is_done_with(host) && !self.view.is_gated(it)
+                it.has_host(host)
+                    && it.takes_over(host_service)
+                    && !it.is_done_with(host)
+                    && !self.view.is_gated(it)
             })
         })
     }
 
     fn keeps_failing(&self, host: &HostId) -> bool {
-        self.here(host).is_some_and(|here| PERSISTENT_FAILURES <= here.abandoned)
+        self.host_service(host).is_some_and(|host_service| host_service.abandoned >= PERSISTENT_FAILURES)
     }
 
     /// Whether at least `limit` of these hosts will still be unavailable after all healthy changes have finished.
@@ -159,12 +163,12 @@ impl ServicePlanner<'_> {
     }
 
     fn stays_out(&self, name: &ServiceName, host: &HostId) -> bool {
-        let Some((service, here)) = self.service_on(name, host) else { return false };
-        if self.is_stranded(host, here) {
+        let Some((service, host_service)) = self.service_on(name, host) else { return false };
+        if self.is_stranded(host, host_service) {
             return self.is_missing(host) || name != self.name || !self.awaits_takeover(host);
         }
-        if let Some(change) = &here.change {
-            return change.phase == PhaseKind::Parked && here.is_wanted_out(service);
+        if let Some(change) = &host_service.change {
+            return change.phase == PhaseKind::Parked && host_service.is_drained_or_stopped(service);
         }
         let is_granted_now =
             name == self.name && self.budget.holders.iter().any(|(holder, _)| holder == host);
@@ -173,16 +177,19 @@ impl ServicePlanner<'_> {
             .active()
             .and_then(|active| active.parts.get(host))
             .is_some_and(|part| part.state == PartState::Pending && part.wave.is_some());
-        !(is_granted_now || (is_in_wave && here.availability == Availability::Out))
+        !(is_granted_now || (is_in_wave && host_service.availability == Availability::Out))
     }
 
     /// Whether the host will keep running `release` unless an operator intervenes.
     fn keeps_release(&self, name: &ServiceName, host: &HostId, release: &ReleaseId) -> bool {
-        let Some((service, here)) = self.service_on(name, host) else { return false };
-        if self.is_stranded(host, here) {
+        let Some((service, host_service)) = self.service_on(name, host) else { return false };
+        if self.is_stranded(host, host_service) {
             return true;
         }
-        if here.change.is_some() || here.current_id() != Some(release) || here.is_wanted_out(service) {
+        if host_service.change.is_some()
+            || host_service.current_id() != Some(release)
+            || host_service.is_drained_or_stopped(service)
+        {
             return false;
         }
         match service.active() {
@@ -205,13 +212,16 @@ impl ServicePlanner<'_> {
             _ => {
                 // A release that has failed on a host is not retried there.
                 let has_failed =
-                    |id: &ReleaseId| here.failed.as_ref().is_some_and(|(failed, _)| failed == id);
-                // A stuck host may wait for the rollout that this host blocks, and keep the slot that this host needs.
-                let stuck =
-                    self.fleet.declaring(name).filter(|(_, it)| it.is_stuck() && it.counts_toward_capacity());
-                here.excluded.is_some()
+                    |id: &ReleaseId| host_service.failed.as_ref().is_some_and(|(failed, _)| failed == id);
+                // Possible deadlock: stuck hosts keep the slots that this host needs, and wait for a rollout that this
+                // host's old release blocks.
+                let stuck = self
+                    .fleet
+                    .hosts_declaring(name)
+                    .filter(|(_, it)| it.is_stuck() && it.counts_toward_capacity());
+                host_service.excluded.is_some()
                     || service.mixed
-                    || (here.counts_toward_capacity()
+                    || (host_service.counts_toward_capacity()
                         && self.fleet.max_unavailable(name) as usize <= stuck.count())
                     || service
                         .last_completed()
@@ -221,15 +231,15 @@ impl ServicePlanner<'_> {
     }
 
     /// Whether the host is stuck, or silent for longer than a reboot in a system change explains.
-    fn is_stranded(&self, host: &HostId, here: &HostService) -> bool {
-        here.is_stuck() || self.is_missing(host)
+    fn is_stranded(&self, host: &HostId, host_service: &HostService) -> bool {
+        host_service.is_stuck() || self.is_missing(host)
     }
 
     /// Whether the host is silent for a reason other than a reboot during a system change.
     fn is_missing(&self, host: &HostId) -> bool {
         let system = self.fleet.hosts.get(host).and_then(|record| record.system());
         self.is_silent(host)
-            && system.and_then(|system| self.lost_in(host, system)).is_none_or(|left| left.is_zero())
+            && system.and_then(|system| self.time_until_lost(host, system)).is_none_or(|left| left.is_zero())
     }
 
     fn service_on(&self, name: &ServiceName, host: &HostId) -> Option<(&Service, &HostService)> {

@@ -12,26 +12,26 @@ mod skipped_hosts;
 
 use std::{collections::BTreeSet, time::Duration};
 
-pub use self::forecast::{End, Forecast, MigrationAhead, Start, Turn, TurnHost, Wave};
+pub use self::forecast::{End, Forecast, MigrationForecast, Start, Turn, TurnHost, Wave};
 use self::simulation::Simulation;
 use super::{GateStatus, Hold, Sightings, gate_statuses};
 use crate::{
     HostId, Policy, Release, Revision, RolloutId, ServiceName, Timestamp,
     fleet::{
-        Act, Command, Fleet, MigrationState, Operator, PartState, PushOptions, Refusal, Reply, Request,
+        Command, Fleet, MigrationState, Mutation, Operator, PartState, PushOptions, Refusal, Reply, Request,
         Rights, Rollout, Service, Warning,
     },
     time::WallTime,
 };
 
-/// The number of host visits after which a preview is truncated. This is a second or two of work, and enough for any
-/// fleet that rolls out within a day.
+/// The amount of work after which a preview is truncated. Each simulation step costs one unit per host. The limit
+/// amounts to a second or two, and is enough for any fleet that rolls out within a day.
 const WORK_LIMIT: usize = 6_000_000;
 
 /// The result of simulating a push.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Preview {
-    pub ahead: Forecast,
+    pub forecast: Forecast,
     /// The gates and alarms that would apply, in their current state.
     pub gates: Vec<GateStatus>,
     pub warnings: Vec<Warning>,
@@ -66,7 +66,7 @@ pub fn preview_each(
     push: Push<'_>,
 ) -> Result<Vec<Preview>, Refusal> {
     let services = [push.service].into_iter().chain(&push.options.also);
-    services.map(|shown| preview_with_limit(WORK_LIMIT, fleet, sightings, now, push, shown)).collect()
+    services.map(|service| preview_with_limit(WORK_LIMIT, fleet, sightings, now, push, service)).collect()
 }
 
 /// The push to preview.
@@ -81,7 +81,7 @@ pub struct Push<'a> {
     pub options: &'a PushOptions,
 }
 
-/// Builds the preview for `service`, with at most `work_left` host visits.
+/// Builds the preview for `service`, with at most `work_left` units of work (see [`WORK_LIMIT`]).
 pub(super) fn preview_with_limit(
     work_left: usize,
     fleet: &Fleet,
@@ -107,12 +107,12 @@ pub(super) fn preview_with_limit(
         provenance: Default::default(),
         options: options.clone(),
     };
-    let ask = Act::Ask {
+    let mutation = Mutation::Request {
         service: first.clone(),
         by: Operator { rights: Rights::ALL, ..Operator::default() },
         request,
     };
-    let (rollout, accepted) = match sandbox.apply(ask) {
+    let (rollout, accepted) = match sandbox.apply(mutation) {
         Reply::Accepted(rollout) => (rollout, true),
         Reply::Joined(rollout) => (rollout, false),
         Reply::Refused(refusal) => return Err(refusal),
@@ -122,7 +122,7 @@ pub(super) fn preview_with_limit(
     };
     let start = start(&fleet.services[service], &sandbox.fleet, service, rollout, accepted);
     let replaces = fleet.services[service].next.filter(|next| accepted && *next != rollout);
-    let ahead = sandbox.initial_forecast(release, rollout, start, replaces);
+    let forecast = sandbox.initial_forecast(release, rollout, start, replaces);
     let gates = sandbox
         .rollout(rollout)
         .map(|it| gate_statuses(&sandbox.fleet, &sandbox.sightings, now, it))
@@ -133,10 +133,10 @@ pub(super) fn preview_with_limit(
         sandbox,
         rollout,
         work_left,
-        preview: Preview { ahead, gates, warnings, holds: Vec::new() },
+        preview: Preview { forecast, gates, warnings, holds: Vec::new() },
     };
     simulation.hold_for_first_reports(sightings);
-    simulation.preview.ahead.end = simulation.run();
+    simulation.preview.forecast.end = simulation.run();
     Ok(simulation.finish(accepted))
 }
 
@@ -171,11 +171,13 @@ struct Sandbox<'a> {
 }
 
 impl Sandbox<'_> {
-    fn apply(&mut self, act: Act) -> Reply {
+    fn apply(&mut self, mutation: Mutation) -> Reply {
         self.sequence += 1;
-        let (proposer, sequence, at) = ("preview".to_owned(), self.sequence, WallTime::default());
+        let proposer = "preview".to_owned();
+        let sequence = self.sequence;
+        let at = WallTime::default();
         let revision = Revision(self.fleet.revision.0 + 1);
-        self.fleet.apply(revision, &Command { proposer, sequence, at, act })
+        self.fleet.apply(revision, &Command { proposer, sequence, at, mutation })
     }
 
     fn service(&self) -> &Service {
@@ -199,34 +201,39 @@ impl Sandbox<'_> {
         let part = |host: &HostId| parts.and_then(|parts| parts.get(host)).map(|part| part.state);
         let takes_part = |host: &HostId| part(host).is_some_and(|part| part != PartState::Dropped);
         let open = |host: &HostId| part(host).is_some_and(|part| part != PartState::Changed);
-        let here = || self.fleet.declaring(self.service);
-        let to_fetch = here().filter(|(host, here)| takes_part(host) && !here.staged.contains(&release.id));
-        let busy = here().filter_map(|(host, here)| Some((host.clone(), here.change.as_ref()?.phase)));
-        let over = self.rollout(rollout).is_some_and(|rollout| rollout.outcome().is_some());
-        let migrated = here().filter(|(host, _)| open(host) && !over);
+        let members = || self.fleet.hosts_declaring(self.service);
+        let to_fetch = members()
+            .filter(|(host, host_service)| takes_part(host) && !host_service.staged.contains(&release.id));
+        let busy = members()
+            .filter_map(|(host, host_service)| Some((host.clone(), host_service.change.as_ref()?.phase)));
+        let has_ended = self.rollout(rollout).is_some_and(|rollout| rollout.outcome().is_some());
+        let migrated = members().filter(|(host, _)| open(host) && !has_ended);
         let mut states = migrated.map(|(host, _)| service.migration(release, host));
-        let out = here().filter(|(_, here)| here.counts_toward_capacity() && here.is_out());
-        let there = here().filter(|(host, here)| {
-            part(host) == Some(PartState::Changed) && here.current_id() == Some(&release.id)
+        let out = members()
+            .filter(|(_, host_service)| host_service.counts_toward_capacity() && host_service.is_out());
+        let up_to_date = members().filter(|(host, host_service)| {
+            part(host) == Some(PartState::Changed) && host_service.current_id() == Some(&release.id)
         });
         Forecast {
             service: self.service.clone(),
             release: release.clone(),
             start,
             replaces,
-            downtime: self.rollout(rollout).is_some_and(|it| it.downtime.requested && !over),
+            downtime: self.rollout(rollout).is_some_and(|it| it.downtime.requested && !has_ended),
             max_unavailable: self.fleet.max_unavailable(self.service),
-            out: out.map(|(host, here)| (host.clone(), super::budget::unavailable_reason(here))).collect(),
+            unavailable: out
+                .map(|(host, host_service)| (host.clone(), super::budget::unavailable_reason(host_service)))
+                .collect(),
             busy: busy.collect(),
-            there: there.map(|(host, _)| host.clone()).collect(),
-            fetch: to_fetch.filter(|_| !over).map(|(host, _)| host.clone()).collect(),
+            up_to_date: up_to_date.map(|(host, _)| host.clone()).collect(),
+            fetch: to_fetch.filter(|_| !has_ended).map(|(host, _)| host.clone()).collect(),
             migration: match release.migrates {
-                false => MigrationAhead::NotNeeded,
-                true if states.all(|state| state == MigrationState::Succeeded) => MigrationAhead::Done,
-                true => MigrationAhead::NotReached,
+                false => MigrationForecast::NotNeeded,
+                true if states.all(|state| state == MigrationState::Succeeded) => MigrationForecast::Done,
+                true => MigrationForecast::NotReached,
             },
             waves: Vec::new(),
-            left_out: Vec::new(),
+            skipped: Vec::new(),
             end: End::Held,
         }
     }

@@ -1,6 +1,6 @@
 //! Plans the rolling phase: forms waves, orders their hosts and grants slots.
 
-use super::{ServicePlanner, Why, budget::CapacityLimit, handoff::MAX_SUCCESSORS};
+use super::{HoldReason, ServicePlanner, budget::CapacityLimit, handoff::MAX_SUCCESSORS};
 use crate::{
     HostId,
     fleet::{Advance, Availability, HostService, PartState, PhaseKind, Rollout, RolloutKind, Step, Timer},
@@ -56,7 +56,8 @@ impl<'a> ServicePlanner<'a> {
     }
 
     fn soak_wave(&mut self, rollout: &Rollout, later: Vec<&HostId>) {
-        let (policy, is_gated) = (&self.service.policy, self.view.is_gated(rollout));
+        let policy = &self.service.policy;
+        let is_gated = self.view.is_gated(rollout);
         if later.is_empty() && !(is_gated && rollout.is_proven()) {
             return self.finish(rollout);
         }
@@ -66,7 +67,7 @@ impl<'a> ServicePlanner<'a> {
         let elapsed = self.sightings.elapsed(self.name, rollout.id, Timer::WaveSoak(wave), self.now);
         let left = policy.wave_soak.saturating_sub(elapsed);
         if soaks && !left.is_zero() {
-            return self.hold_until(Some(rollout), Why::WaveSoak { wave }, Some(left));
+            return self.hold_until(Some(rollout), HoldReason::WaveSoak { wave }, Some(left));
         }
         self.steps.push(Step::EndWave { rollout: rollout.id });
         // Gates are checked in the next plan, after the end of the soak is committed.
@@ -81,9 +82,9 @@ impl<'a> ServicePlanner<'a> {
         let zone = |host: &HostId| self.fleet.hosts.get(host).and_then(|record| record.zone.as_ref());
         let is_out = |host: &HostId| {
             self.has_unavailable_service(host)
-                || self
-                    .here(host)
-                    .is_some_and(|here| here.availability == Availability::Out && here.change.is_none())
+                || self.host_service(host).is_some_and(|host_service| {
+                    host_service.availability == Availability::Out && host_service.change.is_none()
+                })
         };
         let zones = hosts.iter().filter(|host| !is_out(host)).map(|host| zone(host));
         let first = zones.min_by_key(|zone| (zone.is_none(), *zone));
@@ -103,23 +104,27 @@ impl<'a> ServicePlanner<'a> {
         let reuses_canary =
             rollout.waves == 0 && self.service.policy.is_gated() && !self.service.is_exempt(rollout);
         hosts.sort_by_cached_key(|host| {
-            let here = self.here(host);
-            let serves = here.is_some_and(|here| here.availability == Availability::In)
+            let host_service = self.host_service(host);
+            let serves = host_service
+                .is_some_and(|host_service| host_service.availability == Availability::In)
                 && !self.has_unavailable_service(host);
-            let good = failed.is_some() && here.is_none_or(|here| here.current.as_ref() != failed);
-            let busy = here.is_some_and(|here| {
-                (here.change.is_some() && !rollout.takes_over(here))
-                    || here.drains_before(self.service, rollout.target.as_ref()).is_some()
+            let not_on_failed_release = failed.is_some()
+                && host_service.is_none_or(|host_service| host_service.current.as_ref() != failed);
+            let busy = host_service.is_some_and(|host_service| {
+                (host_service.change.is_some() && !rollout.takes_over(host_service))
+                    || host_service.drains_before(self.service, rollout.target.as_ref()).is_some()
             });
             let is_leader = self.name.is_system() && self.sightings.is_leader(host);
-            let is_reusable = |here: &HostService| self.service.is_exposed(here) && !here.is_stuck();
-            let adds_canary = reuses_canary && (serves || busy) && !here.is_some_and(is_reusable);
+            let is_reusable = |host_service: &HostService| {
+                self.service.runs_unapproved(host_service) && !host_service.is_stuck()
+            };
+            let adds_canary = reuses_canary && (serves || busy) && !host_service.is_some_and(is_reusable);
             (
                 self.is_silent(host),
-                !self.sightings.heard(host),
+                !self.sightings.has_reported(host),
                 adds_canary,
                 busy,
-                good,
+                not_on_failed_release,
                 serves,
                 is_leader,
                 *host,
@@ -137,7 +142,7 @@ impl<'a> ServicePlanner<'a> {
             self.in_order(rollout, later.clone()).into_iter().filter(|host| !self.is_silent(host)).collect();
         if candidates.is_empty() {
             for host in later {
-                self.hold(Some(rollout), Why::HostSilent { host: host.clone(), holds_slot: false });
+                self.hold(Some(rollout), HoldReason::HostSilent { host: host.clone(), holds_slot: false });
             }
             return;
         }
@@ -158,10 +163,10 @@ impl<'a> ServicePlanner<'a> {
         let size = size.map_or(usize::MAX, |size| size as usize);
         // Later waves wait for every host of this wave. Unless this is the last wave, it must not include a host that
         // has not reported and may be down.
-        let unheard = candidates.iter().find(|host| !self.sightings.heard(host)).copied();
-        let heard = candidates.iter().filter(|host| self.sightings.heard(host)).count();
-        if let Some(unheard) = unheard.filter(|_| heard < size && size < candidates.len()) {
-            self.is_responsive(Some(rollout), unheard);
+        let unreported = candidates.iter().find(|host| !self.sightings.has_reported(host)).copied();
+        let reported_count = candidates.iter().filter(|host| self.sightings.has_reported(host)).count();
+        if let Some(unreported) = unreported.filter(|_| reported_count < size && size < candidates.len()) {
+            self.is_responsive(Some(rollout), unreported);
             return;
         }
         let hosts: Vec<&HostId> = candidates.into_iter().take(size).collect();
@@ -180,28 +185,32 @@ impl<'a> ServicePlanner<'a> {
         let slots = rollout.slots(&self.service.policy, self.budget.limit);
         let only_serving = self.only_serving_host();
         let mut blocked = true;
-        let is_together =
-            |host| self.here(host).is_some_and(|here| self.view.pace(rollout, wave, here).together);
+        let is_together = |host| {
+            self.host_service(host)
+                .is_some_and(|host_service| self.view.pace(rollout, wave, host_service).together)
+        };
         let mut hosts: Vec<_> = hosts.iter().map(|host| (host, is_together(host))).collect();
-        // These go first, because their grants would revoke the others.
+        // Hosts that change together go first, because their grants would revoke those of the other hosts.
         hosts.sort_by_key(|(_, together)| !together);
         let mut free_overlaps = self.free_overlaps(rollout);
         for (host, together) in hosts {
-            // The new host's change has its own hold.
+            // No hold is recorded for this wait, because the new host's change already has one.
             let waits = only_serving == Some(host) && self.awaits_new_host(rollout, host);
-            let Some(here) = self.here(host).filter(|here| !waits && self.is_ready(rollout, host, here))
+            let Some(host_service) = self
+                .host_service(host)
+                .filter(|host_service| !waits && self.is_ready(rollout, host, host_service))
             else {
                 blocked = false;
                 continue;
             };
             if together {
-                if free_overlaps > 0 && self.may_take_host(Some(rollout), host, here) {
+                if free_overlaps > 0 && self.may_take_host_down(Some(rollout), host, host_service) {
                     free_overlaps -= 1;
-                    self.budget.occupy(host, here);
+                    self.budget.occupy(host, host_service);
                     self.steps.push(Step::Grant { rollout: rollout.id, host: (*host).clone() });
                 }
                 blocked = false;
-            } else if rollout.takes_over(here) || self.reserve_capacity(Some(rollout), host, slots) {
+            } else if rollout.takes_over(host_service) || self.reserve_capacity(Some(rollout), host, slots) {
                 self.steps.push(Step::Grant { rollout: rollout.id, host: (*host).clone() });
                 blocked = false;
             } else if self.next.hosts.len() < MAX_SUCCESSORS {
@@ -211,21 +220,22 @@ impl<'a> ServicePlanner<'a> {
         blocked
     }
 
-    /// The number of further hosts that may change together. A rollback has a single wave, so that no host delays the
-    /// others; the policy's wave size still limits how many run two copies.
+    /// How many more hosts may run the old and the new release side by side right now. Only a rollback needs this limit:
+    /// it puts all hosts into one wave, so that no host delays the others, but must still respect the policy's wave
+    /// size.
     fn free_overlaps(&self, rollout: &Rollout) -> usize {
         let limit = rollout.wave_size(&self.service.policy).filter(|_| !rollout.has_canary());
         let Some(limit) = limit else { return usize::MAX };
-        let is_overlapping = |(host, here): &(&HostId, &HostService)| {
-            here.change.as_ref().is_some_and(|it| it.pace.together)
-                && !here.is_stuck()
+        let is_overlapping = |(host, host_service): &(&HostId, &HostService)| {
+            host_service.change.as_ref().is_some_and(|it| it.pace.together)
+                && !host_service.is_stuck()
                 && !self.is_silent(host)
         };
         (limit as usize).saturating_sub(self.members().filter(is_overlapping).count())
     }
 
-    /// Leaves stuck hosts to `next` if this plan lets it supersede the active rollout. That would revoke their new grants,
-    /// and leave them without a slot.
+    /// If this plan lets `next` supersede the active rollout, drops the plan's grants to stuck hosts, so that `next` can
+    /// take those hosts over. Superseding would revoke the new grants, and leave the hosts without a slot.
     pub(super) fn drop_superseded_takeovers(&mut self, next: &Rollout) {
         if self
             .steps
@@ -234,15 +244,15 @@ impl<'a> ServicePlanner<'a> {
         {
             let mut steps = std::mem::take(&mut self.steps);
             steps.retain(|step| {
-                !matches!(step, Step::Grant { host, .. } if self.here(host).is_some_and(HostService::is_stuck))
+                !matches!(step, Step::Grant { host, .. } if self.host_service(host).is_some_and(HostService::is_stuck))
             });
             self.steps = steps;
         }
     }
 
     /// Whether the host is ready for its change. Otherwise records a hold.
-    fn is_ready(&mut self, rollout: &Rollout, host: &HostId, here: &HostService) -> bool {
-        if here.change.is_some() && !rollout.takes_over(here) {
+    fn is_ready(&mut self, rollout: &Rollout, host: &HostId, host_service: &HostService) -> bool {
+        if host_service.change.is_some() && !rollout.takes_over(host_service) {
             return false; // The hold is already recorded.
         }
         if !self.is_responsive(Some(rollout), host)
@@ -251,12 +261,12 @@ impl<'a> ServicePlanner<'a> {
             return false;
         }
         if let Some(left) = self.sightings.retry_in(self.name, host, self.now) {
-            let reason = here.abandoned_reason.clone().unwrap_or_default();
-            self.hold_until(Some(rollout), Why::RetryLater { host: host.clone(), reason }, Some(left));
+            let reason = host_service.abandoned_reason.clone().unwrap_or_default();
+            self.hold_until(Some(rollout), HoldReason::RetryLater { host: host.clone(), reason }, Some(left));
             return false;
         }
         let Some(target) = &rollout.target else { return true };
-        if !self.service.is_staged(host, here, target) {
+        if !self.service.is_staged(host, host_service, target) {
             self.hold(Some(rollout), self.why_not_staged(host, target));
             return false;
         }
@@ -264,13 +274,14 @@ impl<'a> ServicePlanner<'a> {
     }
 
     fn only_serving_host(&self) -> Option<&'a HostId> {
-        let mut serving = self.members().filter(|(_, here)| here.availability == Availability::In);
+        let mut serving =
+            self.members().filter(|(_, host_service)| host_service.availability == Availability::In);
         let (host, _) = serving.next()?;
         serving.next().is_none().then_some(host)
     }
 
-    /// Whether a new host is about to join `host`, the only one in service. A new host uses no budget, so nothing else
-    /// keeps both from being out at once. A rollback does not wait.
+    /// Whether `host`, the only host in service, must wait for a new host that is about to enter service. A new host
+    /// does not count against `max_unavailable`, so both could otherwise be out at once. A rollback does not wait.
     fn awaits_new_host(&self, rollout: &Rollout, host: &HostId) -> bool {
         let mut others = self.members().filter(|(other, _)| *other != host);
         let is_starting = |(other, new): (&HostId, &HostService)| {
@@ -283,29 +294,31 @@ impl<'a> ServicePlanner<'a> {
                 && !self.is_silent(other)
                 && new.change.as_ref().map_or_else(is_granted, |change| is_moving(change.phase))
         };
-        !self.name.is_system() && !rollout.goes_back() && others.any(is_starting)
+        !self.name.is_system() && !rollout.is_rollback() && others.any(is_starting)
     }
 
     /// Reserves a slot and budget for the host, or records a hold. Returns whether it succeeded.
     pub(super) fn reserve_capacity(&mut self, rollout: Option<&Rollout>, host: &HostId, slots: u32) -> bool {
-        let Some(here) = self.here(host) else { return false };
-        if self.budget.check(here, slots).is_ok() && !self.may_take_host(rollout, host, here) {
+        let Some(host_service) = self.host_service(host) else { return false };
+        if self.budget.check(host_service, slots).is_ok()
+            && !self.may_take_host_down(rollout, host, host_service)
+        {
             return false;
         }
-        let Err(full) = self.budget.take(host, here, slots) else { return true };
-        if !self.budget.record_refusal(rollout.map(|rollout| rollout.id), full) {
+        let Err(exceeded) = self.budget.take(host, host_service, slots) else { return true };
+        if !self.budget.record_refusal(rollout.map(|rollout| rollout.id), exceeded) {
             return false;
         }
-        let why = match full {
+        let why = match exceeded {
             CapacityLimit::Slots => {
                 let holders = self.budget.holders.clone();
                 let parked = holders.iter().filter(|(_, phase)| *phase == PhaseKind::Parked);
                 let drained = parked.map(|(host, _)| host.clone()).collect();
-                Why::NoFreeSlot { limit: slots, holders, drained }
+                HoldReason::NoFreeSlot { limit: slots, holders, drained }
             }
             CapacityLimit::Budget => {
                 let limit = self.budget.limit;
-                Why::BudgetSpent { out: self.budget.out.clone(), limit }
+                HoldReason::BudgetSpent { out: self.budget.unavailable.clone(), limit }
             }
         };
         self.hold(rollout, why);
@@ -325,14 +338,14 @@ impl<'a> ServicePlanner<'a> {
                     && let Err(obstacle) = self.view.check_completes(rollout) =>
             {
                 if self.own_gates_are_open(rollout, Advance::Done) {
-                    self.hold(Some(rollout), Why::Blocked { obstacle });
+                    self.hold(Some(rollout), HoldReason::Blocked { obstacle });
                 }
                 return;
             }
             (false, _) if rollout.is_proven() && !self.may_advance(rollout, Advance::Done) => return,
             (false, _) if rollout.is_proven() => Step::Complete { rollout: rollout.id },
             (false, true) => Step::GiveUp { rollout: rollout.id },
-            (false, false) => return self.hold(Some(rollout), Why::NoHosts),
+            (false, false) => return self.hold(Some(rollout), HoldReason::NoHosts),
         };
         self.steps.push(step);
     }
@@ -342,15 +355,18 @@ impl<'a> ServicePlanner<'a> {
         let any = |state| rollout.parts.values().any(|part| part.state == state);
         let stuck = any(PartState::Failed) && !any(PartState::Changing);
 
-        let waits = |host: &HostId, here: &HostService| {
+        let waits = |host: &HostId, host_service: &HostService| {
             let part = rollout.parts.get(host).map(|part| part.state);
-            here.change.is_none() && part == Some(PartState::Pending)
+            host_service.change.is_none() && part == Some(PartState::Pending)
         };
-        let out = self.members().filter(|(_, here)| here.counts_toward_capacity() && here.is_out());
-        let mut blockers = out.filter(|(host, here)| !waits(host, here));
+        let out = self
+            .members()
+            .filter(|(_, host_service)| host_service.counts_toward_capacity() && host_service.is_out());
+        let mut blockers = out.filter(|(host, host_service)| !waits(host, host_service));
         // A system rollback may instead be waiting for a service or a voter, which is temporary.
         let blocked = blocked && !(self.name.is_system() && self.budget.holders.is_empty());
-        if rollout.is_undo() && stuck && blocked && blockers.all(|(_, here)| here.is_stuck()) {
+        if rollout.is_undo() && stuck && blocked && blockers.all(|(_, host_service)| host_service.is_stuck())
+        {
             self.steps.push(Step::GiveUp { rollout: rollout.id });
         }
     }

@@ -27,7 +27,7 @@ pub struct Sightings {
     /// The last wall-clock reading of each host, and when it arrived.
     clocks: BTreeMap<HostId, (WallTime, Timestamp)>,
     /// When this leader first saw each host in the fleet.
-    known: BTreeMap<HostId, Timestamp>,
+    first_seen: BTreeMap<HostId, Timestamp>,
     stopwatches: BTreeMap<(ServiceName, RolloutId, Timer), Stopwatch>,
     /// Each host's number of consecutive abandoned changes, and the time of the last one.
     abandoned: BTreeMap<(ServiceName, HostId), (u32, Timestamp)>,
@@ -42,7 +42,7 @@ type HoldKey = (ServiceName, Option<RolloutId>, &'static str, Option<HostId>);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Stopwatch {
-    before: Duration,
+    accumulated: Duration,
     running_since: Option<Timestamp>,
     /// The committed elapsed time as of the last plan.
     committed: Duration,
@@ -50,7 +50,7 @@ struct Stopwatch {
 
 impl Stopwatch {
     fn new(committed: Duration, running_since: Option<Timestamp>) -> Self {
-        Self { before: committed, running_since, committed }
+        Self { accumulated: committed, running_since, committed }
     }
 }
 
@@ -63,7 +63,7 @@ impl Sightings {
             elected_at: now,
             last_report: BTreeMap::new(),
             clocks: BTreeMap::new(),
-            known: BTreeMap::new(),
+            first_seen: BTreeMap::new(),
             stopwatches: BTreeMap::new(),
             abandoned: BTreeMap::new(),
             holds: BTreeMap::new(),
@@ -82,8 +82,8 @@ impl Sightings {
         &self.voters
     }
 
-    /// The time until which raising the fleet level must wait for all voters to enrol. A voter with an older agent
-    /// would stop at that log entry.
+    /// The time until which raising the fleet level must wait for all voters to enrol, and so report the level that they
+    /// support. A voter whose agent is too old would stop at the log entry that raises the level.
     pub(super) fn awaits_voters(&self, fleet: &Fleet, now: Timestamp) -> Option<Timestamp> {
         let deadline = self.elected_at + self.silent_after;
         (now < deadline && self.voters.iter().any(|voter| !fleet.hosts.contains_key(voter)))
@@ -95,17 +95,18 @@ impl Sightings {
     }
 
     /// Records a status report, received at `now` on the leader's clock.
-    pub fn hear(&mut self, host: &HostId, now: Timestamp) {
+    pub fn record_report(&mut self, host: &HostId, now: Timestamp) {
         self.last_report.insert(host.clone(), now);
     }
 
-    /// Records the wall clock in a status report. Only those of voters are needed.
+    /// Records the wall-clock time from a host's status report. Only the voters' clocks are kept.
     pub fn record_clock(&mut self, host: &HostId, wall: WallTime, now: Timestamp) {
         self.clocks.insert(host.clone(), (wall, now));
         self.clocks.retain(|host, _| self.voters.contains(host));
     }
 
-    /// The host's wall clock now. It does not depend on the leader's, which may have been set since the report.
+    /// Estimates the host's current wall-clock time from its last report. The leader's own wall clock is not used,
+    /// because it may have been adjusted since then.
     pub(super) fn clock_of(&self, host: &HostId, now: Timestamp) -> Option<WallTime> {
         let (wall, at) = self.clocks.get(host)?;
         Some(WallTime(wall.0.saturating_add(now.0.saturating_sub(at.0))))
@@ -119,10 +120,11 @@ impl Sightings {
         rollout: &Rollout,
         now: Timestamp,
     ) -> bool {
-        fleet.declaring(service).any(|(host, here)| {
-            let trouble = rollout.target.as_ref().and_then(|target| here.stage_trouble.get(&target.id));
-            trouble.is_some_and(|why| crate::signature::shortfall(why).is_some())
-                && here.excluded.is_none()
+        fleet.hosts_declaring(service).any(|(host, host_service)| {
+            let error =
+                rollout.target.as_ref().and_then(|target| host_service.staging_errors.get(&target.id));
+            error.is_some_and(|why| crate::signature::shortfall(why).is_some())
+                && host_service.excluded.is_none()
                 && !self.is_silent(host, now)
         })
     }
@@ -130,12 +132,12 @@ impl Sightings {
     /// Whether a start gate is closed, and every responsive host has staged the release.
     fn awaits_gates(&self, fleet: &Fleet, rollout: &Rollout, now: Timestamp) -> bool {
         !GateCheck::new(fleet, self, now, rollout).current_waits().is_empty()
-            && fleet.declaring(&rollout.service).all(|(host, here)| {
+            && fleet.hosts_declaring(&rollout.service).all(|(host, host_service)| {
                 let is_staged = rollout
                     .target
                     .as_ref()
                     .zip(fleet.services.get(&rollout.service))
-                    .is_some_and(|(target, service)| service.is_staged(host, here, target));
+                    .is_some_and(|(target, service)| service.is_staged(host, host_service, target));
                 is_staged || !rollout.has_host(host) || self.is_silent(host, now)
             })
     }
@@ -166,14 +168,15 @@ impl Sightings {
                                 || self.awaits_gates(fleet, rollout, now)));
                     let fresh = Stopwatch::new(rollout.elapsed(timer), None);
                     let watch = self.stopwatches.entry((name.clone(), rollout.id, timer)).or_insert(fresh);
-                    // The rollout was halted and resumed between two plans.
+                    // The committed time has decreased, so the rollout was halted and resumed between two plans.
                     if std::mem::replace(&mut watch.committed, fresh.committed) > fresh.committed {
                         *watch = fresh;
                     }
                     match (stops, watch.running_since) {
                         (false, None) => watch.running_since = Some(now),
                         (true, Some(since)) => {
-                            (watch.before, watch.running_since) = (watch.before + now.since(since), None);
+                            (watch.accumulated, watch.running_since) =
+                                (watch.accumulated + now.since(since), None);
                         }
                         _ => (),
                     }
@@ -184,19 +187,23 @@ impl Sightings {
         let is_present =
             |host: &HostId| fleet.hosts.get(host).is_some_and(|record| record.departed.is_none());
         self.last_report.retain(|host, _| is_present(host));
-        self.known.retain(|host, _| is_present(host));
+        self.first_seen.retain(|host, _| is_present(host));
         for (host, _) in fleet.present() {
-            self.known.entry(host.clone()).or_insert(now);
+            self.first_seen.entry(host.clone()).or_insert(now);
         }
         self.abandoned.retain(|(name, host), _| {
             let record = fleet.hosts.get(host).filter(|record| record.departed.is_none());
-            record.and_then(|record| record.services.get(name)).is_none_or(|here| 0 < here.abandoned)
+            record
+                .and_then(|record| record.services.get(name))
+                .is_none_or(|host_service| host_service.abandoned > 0)
         });
         for (host, record) in fleet.present() {
-            for (name, here) in record.services.iter().filter(|(_, here)| 0 < here.abandoned) {
+            for (name, host_service) in
+                record.services.iter().filter(|(_, host_service)| host_service.abandoned > 0)
+            {
                 let key = (name.clone(), host.clone());
-                if self.abandoned.get(&key).is_none_or(|(times, _)| *times != here.abandoned) {
-                    self.abandoned.insert(key, (here.abandoned, now));
+                if self.abandoned.get(&key).is_none_or(|(times, _)| *times != host_service.abandoned) {
+                    self.abandoned.insert(key, (host_service.abandoned, now));
                 }
             }
         }
@@ -214,20 +221,20 @@ impl Sightings {
         let Some(watch) = self.stopwatches.get(&(service.clone(), rollout, timer)) else {
             return Duration::ZERO;
         };
-        watch.before + watch.running_since.map_or(Duration::ZERO, |since| now.since(since))
+        watch.accumulated + watch.running_since.map_or(Duration::ZERO, |since| now.since(since))
     }
 
     /// Whether this leader has heard from the host.
     #[must_use]
-    pub fn heard(&self, host: &HostId) -> bool {
+    pub fn has_reported(&self, host: &HostId) -> bool {
         self.last_report.contains_key(host)
     }
 
     /// The time since the host's last report or, if there was none, since this leader first saw the host.
     #[must_use]
-    pub fn quiet_for(&self, host: &HostId, now: Timestamp) -> Duration {
-        let heard = self.last_report.get(host).or_else(|| self.known.get(host));
-        heard.map_or(Duration::ZERO, |since| now.since((*since).max(self.elected_at)))
+    pub fn since_last_report(&self, host: &HostId, now: Timestamp) -> Duration {
+        let last_seen = self.last_report.get(host).or_else(|| self.first_seen.get(host));
+        last_seen.map_or(Duration::ZERO, |since| now.since((*since).max(self.elected_at)))
     }
 
     /// The time until those of `hosts` that have not reported all count as silent, or `None` if no report is awaited.
@@ -236,15 +243,15 @@ impl Sightings {
         hosts: impl IntoIterator<Item = &'a HostId>,
         now: Timestamp,
     ) -> Option<Duration> {
-        let unheard = hosts.into_iter().filter(|host| !self.heard(host));
-        let left = unheard.map(|host| self.silent_after.saturating_sub(self.quiet_for(host, now)));
+        let unreported = hosts.into_iter().filter(|host| !self.has_reported(host));
+        let left = unreported.map(|host| self.silent_after.saturating_sub(self.since_last_report(host, now)));
         left.max().filter(|left| !left.is_zero())
     }
 
     /// Whether the host has not reported for `silent_after`.
     #[must_use]
     pub fn is_silent(&self, host: &HostId, now: Timestamp) -> bool {
-        self.silent_after <= self.quiet_for(host, now)
+        self.silent_after <= self.since_last_report(host, now)
     }
 
     /// The fleet's silent hosts.
@@ -256,8 +263,8 @@ impl Sightings {
     /// The silent hosts, with the time since each last reported.
     #[must_use]
     pub fn silences(&self, now: Timestamp) -> BTreeMap<HostId, Duration> {
-        let known = self.known.keys().chain(self.last_report.keys());
-        let quiet = known.map(|host| (host.clone(), self.quiet_for(host, now)));
+        let known = self.first_seen.keys().chain(self.last_report.keys());
+        let quiet = known.map(|host| (host.clone(), self.since_last_report(host, now)));
         quiet.filter(|(_, quiet)| self.silent_after <= *quiet).collect()
     }
 
@@ -265,7 +272,7 @@ impl Sightings {
     pub(super) fn next_silence(&self, fleet: &Fleet, now: Timestamp) -> Option<Timestamp> {
         let quiet = fleet
             .present()
-            .map(|(host, _)| self.quiet_for(host, now))
+            .map(|(host, _)| self.since_last_report(host, now))
             .filter(|quiet| *quiet < self.silent_after);
         quiet.max().map(|quiet| now + self.silent_after.saturating_sub(quiet))
     }
@@ -279,7 +286,7 @@ impl Sightings {
     }
 
     /// Adds each hold's age. Holds are matched across plans by service, rollout, name and host.
-    pub fn time(&mut self, holds: &[(Hold, Option<Duration>)], now: Timestamp) -> Vec<TimedHold> {
+    pub fn time_holds(&mut self, holds: &[(Hold, Option<Duration>)], now: Timestamp) -> Vec<TimedHold> {
         let key =
             |hold: &Hold| (hold.service.clone(), hold.rollout, hold.why.name(), hold.why.host().cloned());
         let present: BTreeSet<_> = holds.iter().map(|(hold, _)| key(hold)).collect();

@@ -1,6 +1,6 @@
 //! Plans the staging phase. No host changes until all hosts have the release (P9).
 
-use super::{ServicePlanner, Why};
+use super::{HoldReason, ServicePlanner};
 use crate::{
     HostId, Release,
     fleet::{Availability, Halt, MissingSecrets, PartState, Rollout, Step, Timer},
@@ -14,7 +14,7 @@ impl ServicePlanner<'_> {
         let Some(target) = &rollout.target else { return };
         let participants = rollout.parts.iter().filter(|(_, part)| part.state != PartState::Dropped);
         let hosts: Vec<&HostId> =
-            participants.map(|(host, _)| host).filter(|host| self.here(host).is_some()).collect();
+            participants.map(|(host, _)| host).filter(|host| self.host_service(host).is_some()).collect();
         if let Some(why) = self.wrong_system(&hosts, target) {
             return self.steps.push(Step::Halt { rollout: rollout.id, why });
         }
@@ -24,7 +24,7 @@ impl ServicePlanner<'_> {
             missing.iter().partition(|host| self.is_silent(host));
         let (unsigned, fetching): (Vec<&HostId>, Vec<&HostId>) = fetching
             .iter()
-            .partition(|host| matches!(self.why_not_staged(host, target), Why::Unsigned { .. }));
+            .partition(|host| matches!(self.why_not_staged(host, target), HoldReason::Unsigned { .. }));
         for host in &unsigned {
             self.hold(Some(rollout), self.why_not_staged(host, target));
         }
@@ -43,34 +43,35 @@ impl ServicePlanner<'_> {
         for host in &silent {
             self.hold_until(
                 Some(rollout),
-                Why::HostSilent { host: (*host).clone(), holds_slot: false },
+                HoldReason::HostSilent { host: (*host).clone(), holds_slot: false },
                 Some(left),
             );
         }
         if hosts.is_empty() {
-            self.hold_until(Some(rollout), Why::NoHosts, Some(left));
+            self.hold_until(Some(rollout), HoldReason::NoHosts, Some(left));
         }
         // A half-finished edit of the configuration must not delay a rollback.
-        let agrees = rollout.goes_back() || self.configurations_agree(rollout);
+        let agrees = rollout.is_rollback() || self.configurations_agree(rollout);
         let expired = left.is_zero();
         if expired && (!fetching.is_empty() || all_silent.len() == hosts.len()) {
             let why = |host: &&HostId| {
                 let secrets = self.missing_secrets(host, target).map(|missing| missing.to_string());
-                let trouble = self.stage_trouble(host, target).or(secrets);
+                let error = self.staging_error(host, target).or(secrets);
                 let silent = self.is_silent(host).then(|| "unreachable".to_owned());
-                ((*host).clone(), trouble.or(silent).unwrap_or_else(|| "still fetching".to_owned()))
+                ((*host).clone(), error.or(silent).unwrap_or_else(|| "still fetching".to_owned()))
             };
             let hosts = missing.iter().map(why).collect::<Vec<_>>();
             self.steps.push(Step::Halt { rollout: rollout.id, why: Halt::NotStaged { hosts } });
         } else if may_end && agrees && !hosts.is_empty() && (missing.is_empty() || expired) {
             // A host may be dropped only after its silence is committed.
             let dropped = if expired { all_silent } else { Vec::new() };
-            let is_silence_committed = dropped
-                .iter()
-                .all(|host| self.here(host).is_some_and(|here| here.availability == Availability::Unknown));
+            let is_silence_committed = dropped.iter().all(|host| {
+                self.host_service(host)
+                    .is_some_and(|host_service| host_service.availability == Availability::Unknown)
+            });
             let is_queued = self.service.next == Some(rollout.id);
             if is_queued && let Err(obstacle) = self.view.check_joint_takeover(rollout) {
-                self.hold(Some(rollout), Why::Blocked { obstacle });
+                self.hold(Some(rollout), HoldReason::Blocked { obstacle });
             } else if is_silence_committed {
                 let dropped = dropped.into_iter().cloned().collect();
                 self.steps.push(Step::EndStaging { rollout: rollout.id, dropped });
@@ -79,27 +80,30 @@ impl ServicePlanner<'_> {
     }
 
     /// Why the release does not count as staged on this host.
-    pub(super) fn why_not_staged(&self, host: &HostId, release: &Release) -> Why {
-        let (host, trouble) = (host.clone(), self.stage_trouble(host, release));
-        match trouble.as_deref().and_then(signature::shortfall) {
-            Some(signed) => Why::Unsigned { host, release: release.id.clone(), signed: signed.to_owned() },
+    pub(super) fn why_not_staged(&self, host: &HostId, release: &Release) -> HoldReason {
+        let (host, error) = (host.clone(), self.staging_error(host, release));
+        match error.as_deref().and_then(signature::shortfall) {
+            Some(signed) => {
+                HoldReason::Unsigned { host, release: release.id.clone(), signed: signed.to_owned() }
+            }
             None => match self.missing_secrets(&host, release) {
-                Some(missing) if trouble.is_none() => Why::Secrets { host, missing },
-                _ => Why::Staging { host, trouble },
+                Some(missing) if error.is_none() => HoldReason::Secrets { host, missing },
+                _ => HoldReason::Staging { host, error },
             },
         }
     }
 
     fn missing_secrets(&self, host: &HostId, release: &Release) -> Option<MissingSecrets> {
-        self.service.secrets.check(host, self.here(host)?, release).err()
+        self.service.secrets.check(host, self.host_service(host)?, release).err()
     }
 
     /// Whether all hosts declare the same port, probe and balancer. Each mismatch is a configuration error, and gets a
     /// hold.
     fn configurations_agree(&mut self, rollout: &Rollout) -> bool {
         // Excluded hosts are not in the rollout, so their configuration is ignored.
-        let included = self.members().filter(|(_, here)| here.excluded.is_none());
-        let declarations: Vec<_> = included.map(|(host, here)| (host, &here.declaration)).collect();
+        let included = self.members().filter(|(_, host_service)| host_service.excluded.is_none());
+        let declarations: Vec<_> =
+            included.map(|(host, host_service)| (host, &host_service.declaration)).collect();
         if declarations.windows(2).all(|pair| pair[0].1 == pair[1].1) {
             return true;
         }
@@ -115,7 +119,7 @@ impl ServicePlanner<'_> {
         ];
         for (key, values) in keys {
             if values.windows(2).any(|pair| pair[0].1 != pair[1].1) {
-                self.hold(Some(rollout), Why::ConfigurationDiffers { key: key.to_owned(), values });
+                self.hold(Some(rollout), HoldReason::ConfigurationDiffers { key: key.to_owned(), values });
                 agree = false;
             }
         }

@@ -52,7 +52,7 @@ pub enum GatePoint {
 impl GatePoint {
     /// The value as written in a policy file.
     #[must_use]
-    pub fn word(self) -> &'static str {
+    pub fn label(self) -> &'static str {
         match self {
             Self::Start => "start",
             Self::Wave => "wave",
@@ -131,7 +131,7 @@ pub enum AlarmAction {
 impl AlarmAction {
     /// The value as written in a policy file.
     #[must_use]
-    pub fn word(self) -> &'static str {
+    pub fn label(self) -> &'static str {
         match self {
             Self::Halt => "halt",
             Self::Rollback => "rollback",
@@ -147,7 +147,8 @@ impl Policy {
     }
 
     /// Validates gates, alarms and percentages, and returns each error with its key. Does not check the syntax of
-    /// windows and sources. `apply` stores the first error, so the rules and their wording are frozen.
+    /// windows and sources. `apply` stores the first error in the replicated state, so the rules and their wording must
+    /// never change.
     #[must_use]
     pub fn problems(&self) -> Vec<(String, String)> {
         let mut problems = Vec::new();
@@ -158,7 +159,7 @@ impl Policy {
             }
         }
         for (key, count) in [("gate", self.gates.len()), ("alarm", self.alarms.len())] {
-            if GATES_LIMIT < count {
+            if count > GATES_LIMIT {
                 problems.push((key.to_owned(), format!("at most {GATES_LIMIT} are allowed, not {count}")));
             }
         }
@@ -198,10 +199,10 @@ impl Gate {
             Some("it has no condition; set approvals, open or closed".into())
         } else if self.approvals == 0 && self.self_approval {
             Some("self_approval needs approvals".into())
-        } else if APPROVALS_LIMIT < self.approvals {
+        } else if self.approvals > APPROVALS_LIMIT {
             Some(format!("approvals must be at most {APPROVALS_LIMIT}"))
         } else {
-            (TEXT_LIMIT < texts.map(String::len).sum())
+            (texts.map(String::len).sum::<usize>() > TEXT_LIMIT)
                 .then(|| format!("its window must be at most {TEXT_LIMIT} bytes long"))
         }
     }
@@ -215,9 +216,9 @@ impl Alarm {
             AlarmSource::Url { url } => vec![("url", url)],
             AlarmSource::Program { name } => vec![("program", name)],
         };
-        match texts.iter().find(|(_, text)| text.trim().is_empty() || TEXT_LIMIT < text.len()) {
+        match texts.iter().find(|(_, text)| text.trim().is_empty() || text.len() > TEXT_LIMIT) {
             Some((key, _)) => Some(format!("{key} must not be empty or longer than {TEXT_LIMIT} bytes")),
-            None => (WAIT_LIMIT < self.lasting).then(|| "lasting must be at most 24h".into()),
+            None => (self.lasting > WAIT_LIMIT).then(|| "lasting must be at most 24h".into()),
         }
     }
 }

@@ -108,7 +108,7 @@ impl Guard {
             (Stage::Rebooting, _) => None,
             (_, Some(result)) if self.trial.fault.is_some() => Some(self.after_undo(result)),
             (_, Some(result)) => Some(self.after_action(result, facts)),
-            (_, None) => self.answer(facts).map(|answer| self.after_wait(answer, facts)),
+            (_, None) => self.wait_result(facts).map(|wait_result| self.after_wait(wait_result, facts)),
         };
         next.inspect(|stage| self.enter(*stage, facts)).is_some()
     }
@@ -138,7 +138,7 @@ impl Guard {
     }
 
     /// The result of a waiting step, once the agent has signalled or the deadline has passed.
-    fn answer(&self, facts: &Facts<'_>) -> Option<Result<(), Fault>> {
+    fn wait_result(&self, facts: &Facts<'_>) -> Option<Result<(), Fault>> {
         let Trial { fence, step, stage, deadline, plan, .. } = &self.trial;
         let overdue = match stage {
             Stage::Preparing | Stage::DrainingToReboot | Stage::DrainingToRevert => Fault::new(
@@ -155,17 +155,18 @@ impl Guard {
         }
     }
 
-    fn after_wait(&mut self, answer: Result<(), Fault>, facts: &Facts<'_>) -> Stage {
-        let (method, is_back) = (self.trial.plan.method, self.trial.fault.is_some());
+    fn after_wait(&mut self, wait_result: Result<(), Fault>, facts: &Facts<'_>) -> Stage {
+        let method = self.trial.plan.method;
+        let is_reverting = self.trial.fault.is_some();
         self.trial.progress.drained = self.trial.suspends_services();
-        match (self.trial.stage, answer) {
-            (Stage::Confirming, Ok(())) if is_back => Stage::Ended(Outcome::Back),
-            (Stage::Confirming, Err(_)) if is_back => {
-                self.reboot_back().unwrap_or(Stage::Ended(Outcome::Unconfirmed))
+        match (self.trial.stage, wait_result) {
+            (Stage::Confirming, Ok(())) if is_reverting => Stage::Ended(Outcome::Back),
+            (Stage::Confirming, Err(_)) if is_reverting => {
+                self.reboot_to_revert().unwrap_or(Stage::Ended(Outcome::Unconfirmed))
             }
             // The revert continues after a failed drain, because the new system may have caused the failure.
-            (Stage::DrainingToReboot, _) if is_back => Stage::Rebooting,
-            _ if is_back => self.next_undo(),
+            (Stage::DrainingToReboot, _) if is_reverting => Stage::Rebooting,
+            _ if is_reverting => self.next_undo(),
             (Stage::Preparing, Err(fault)) => self.give_up(fault),
             (_, Err(fault)) => self.fail(fault),
             (Stage::Preparing, _) => match method {
@@ -240,7 +241,7 @@ impl Guard {
         } else if plan.old.is_none() {
             self.leave_damaged("there is no previous bin/apply".into())
         } else if plan.method == Method::TrialBoot {
-            self.reboot_back()
+            self.reboot_to_revert()
                 .unwrap_or_else(|| self.leave_damaged("the host booted the new system again".into()))
         } else if progress.served && !progress.drained {
             Stage::DrainingToRevert
@@ -254,10 +255,10 @@ impl Guard {
         match (self.trial.stage, result.fault()) {
             (Stage::Activating, None) => {
                 self.trial.progress.activated = false;
-                self.reboot_back().filter(|_| needs_reboot).unwrap_or(Stage::RestartingAgent)
+                self.reboot_to_revert().filter(|_| needs_reboot).unwrap_or(Stage::RestartingAgent)
             }
             (Stage::Activating, Some(fault)) => self
-                .reboot_back()
+                .reboot_to_revert()
                 .filter(|_| self.is_nixos())
                 .unwrap_or_else(|| self.leave_damaged(fault.reason)),
             (Stage::RestoringBoot, fault) => {
@@ -282,7 +283,7 @@ impl Guard {
         if self.trial.progress.drained { Stage::Rebooting } else { Stage::DrainingToReboot }
     }
 
-    fn reboot_back(&self) -> Option<Stage> {
+    fn reboot_to_revert(&self) -> Option<Stage> {
         (!self.trial.progress.rebooted_back).then(|| self.reboot())
     }
 

@@ -16,7 +16,7 @@ const HISTORY_KEPT: usize = 8;
 pub struct Ledger {
     /// The last release that passed its trial.
     pub current: Option<Release>,
-    /// This host's system in that release; `None` if the release does not name the host.
+    /// This host's system in that release; `None` if the release has no entry for this host.
     pub system: Option<String>,
     /// The systems that the host had under earlier releases, or before any, oldest first.
     pub history: Vec<(Option<ReleaseId>, String)>,
@@ -82,7 +82,12 @@ impl Ledger {
     }
 
     /// Records that `release` has changed the host's system from `old` to `new`.
-    pub(super) fn keep(&mut self, release: Option<Release>, old: Option<String>, new: Option<String>) {
+    pub(super) fn record_change(
+        &mut self,
+        release: Option<Release>,
+        old: Option<String>,
+        new: Option<String>,
+    ) {
         let before = std::mem::replace(&mut self.current, release).map(|release| release.id);
         self.history.retain(|(release, _)| *release != before);
         self.history.extend(old.map(|old| (before, old)));

@@ -45,7 +45,7 @@ fn trial_keeps_its_format() {
         drains: true,
         limits,
         ignored_units: Vec::new(),
-        is_return: false,
+        has_run_before: false,
         allows_unguarded_boot: false,
     };
     let trial = Trial {
@@ -88,8 +88,8 @@ fn ledger_keeps_its_format() {
 #[test]
 fn unknown_index_undoes_only_newer_releases() {
     let mut ledger = Ledger::default();
-    ledger.keep(Some(release("b")), Some("image".into()), Some("system-b".into()));
-    ledger.keep(Some(release("c")), Some("system-b".into()), Some("system-c".into()));
+    ledger.record_change(Some(release("b")), Some("image".into()), Some("system-b".into()));
+    ledger.record_change(Some(release("c")), Some("system-b".into()), Some("system-c".into()));
     for (target, undone, system) in [
         ("b", "", Some("system-b")),
         ("index", "b c", Some("image")),

@@ -50,7 +50,7 @@ impl Limits {
         let services =
             assigned.services.iter().filter(|(name, _)| !name.is_system()).map(|(_, it)| &it.policy);
         let leave = |it: &Policy| it.deadlines.drain + it.settle + it.stop_grace;
-        // Sum the times, because `after` can make services start one by one.
+        // Sum the times, because the services' `after` settings can make them start one by one.
         let start: Duration = services.clone().map(|it| it.deadlines.healthy + it.deadlines.join).sum();
         let soak: Duration = assigned.services.values().map(|it| it.policy.soak).sum();
         let drain = services.map(leave).max().unwrap_or_default() + MARGIN;
@@ -58,7 +58,7 @@ impl Limits {
     }
 
     /// The time that an unreachable host needs to try the new system, revert, and reboot.
-    pub(super) fn silence(&self) -> Duration {
+    pub(super) fn silence_limit(&self) -> Duration {
         (self.activate + self.confirm + self.boot) * 2
     }
 }
@@ -80,7 +80,8 @@ pub struct Plan {
     pub ignored_units: Vec<String>,
     /// The host has run the new system before, so that system's pre-switch checks are skipped.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_return: bool,
+    #[serde(rename = "is_return")]
+    pub has_run_before: bool,
     /// The new system becomes the default at once if the boot loader cannot boot it on trial.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allows_unguarded_boot: bool,
@@ -104,7 +105,7 @@ pub enum Stage {
     Rebooting,
     /// Restarts the agent.
     RestartingAgent,
-    /// Waits for a witness.
+    /// Waits for a witness to confirm that the host is reachable over a new connection.
     Confirming,
     /// Waits for the services to start and soak.
     Soaking,
@@ -205,7 +206,8 @@ impl Trial {
     #[must_use]
     pub fn new(fence: Fence, plan: Plan, boot: String, now: Timestamp) -> Self {
         let deadline = now + plan.limits.confirm;
-        let (stage, progress) = (Stage::Created, Progress::default());
+        let stage = Stage::Created;
+        let progress = Progress::default();
         Self {
             format: FORMAT,
             fence,

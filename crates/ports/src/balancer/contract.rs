@@ -44,11 +44,11 @@ pub async fn check<S: Fixture>(fixture: &S) {
     let [one, two] = fixture.targets();
     joins_and_leaves(fixture, &one).await;
     targets_are_independent(fixture, &one, &two).await;
-    health_decides(fixture, &one).await;
+    health_follows_checks(fixture, &one).await;
     drain_waits_for_requests(fixture, &one).await;
     joining_ends_a_drain(fixture, &one).await;
     faults_are_classified(fixture, &one).await;
-    lost_answers_do_no_harm(fixture, &one).await;
+    retry_after_lost_response_succeeds(fixture, &one).await;
     checking_changes_nothing(fixture, &one).await;
 }
 
@@ -97,7 +97,7 @@ async fn targets_are_independent<S: Fixture>(fixture: &S, one: &Target, two: &Ta
     leave_and_drain(fixture, one).await;
 }
 
-async fn health_decides<S: Fixture>(fixture: &S, target: &Target) {
+async fn health_follows_checks<S: Fixture>(fixture: &S, target: &Target) {
     fixture.set_healthy(target, false).await;
     join(fixture, target).await;
     for _ in 0..MAX_POLLS {
@@ -157,7 +157,7 @@ async fn faults_are_classified<S: Fixture>(fixture: &S, target: &Target) {
     fixture.balancer().health(target).await.expect_err("a failed health query returned a result");
 }
 
-async fn lost_answers_do_no_harm<S: Fixture>(fixture: &S, target: &Target) {
+async fn retry_after_lost_response_succeeds<S: Fixture>(fixture: &S, target: &Target) {
     fixture.lose_next_answer().await;
     let fault = fixture.balancer().join(target).await.expect_err("the answer was lost");
     assert_eq!(fault.kind, FaultKind::Transient, "a lost answer");
@@ -189,11 +189,11 @@ async fn health<S: Fixture>(fixture: &S, target: &Target) -> TargetHealth {
     fixture.balancer().health(target).await.expect("health")
 }
 
-/// Waits until the target's health is as `wanted`. `doing` names the step in the panic message.
+/// Waits until the target's health is as `wanted`. `step` names the step in the panic message.
 async fn wait_until<S: Fixture>(
     fixture: &S,
     target: &Target,
-    doing: &str,
+    step: &str,
     wanted: impl Fn(&TargetHealth) -> bool,
 ) {
     let mut last = health(fixture, target).await;
@@ -204,5 +204,5 @@ async fn wait_until<S: Fixture>(
         fixture.pass_time().await;
         last = health(fixture, target).await;
     }
-    panic!("{} got stuck {doing}: {last:?}", target.host);
+    panic!("{} got stuck {step}: {last:?}", target.host);
 }

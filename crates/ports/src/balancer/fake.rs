@@ -104,7 +104,7 @@ impl FakeBalancer {
 
     /// The target's current health. Never fails, and does not advance the target.
     #[must_use]
-    pub fn now(&self, target: &Target) -> TargetHealth {
+    pub fn peek_health(&self, target: &Target) -> TargetHealth {
         self.lock().health(target)
     }
 
@@ -119,18 +119,23 @@ impl FakeBalancer {
     }
 
     /// Performs one call, with any scripted failure or lost response.
-    fn call<T>(&self, attempted: String, call: Call, act: impl FnOnce(&mut State) -> T) -> Result<T, Fault> {
+    fn call<T>(
+        &self,
+        attempted: String,
+        call: Call,
+        apply: impl FnOnce(&mut State) -> T,
+    ) -> Result<T, Fault> {
         let mut state = self.lock();
         if let Some(kind) = state.failures.pop_front().or(state.outage) {
             return Err(Fault::new(kind, attempted, "scripted failure"));
         }
         state.calls.push(call);
-        let done = act(&mut state);
+        let output = apply(&mut state);
         if state.lost_answers > 0 {
             state.lost_answers -= 1;
             return Err(Fault::new(FaultKind::Transient, attempted, "scripted loss of the answer"));
         }
-        Ok(done)
+        Ok(output)
     }
 }
 
@@ -207,7 +212,7 @@ mod tests {
     /// The fake never blocks, so one poll is enough.
     fn poll_once<T>(future: impl Future<Output = T>) -> T {
         match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(done) => done,
+            Poll::Ready(output) => output,
             Poll::Pending => panic!("the fake should never block"),
         }
     }
@@ -256,13 +261,13 @@ mod tests {
             assert_eq!(poll_once(balancer.join(&h1)).unwrap_err().kind, FaultKind::Throttled);
         }
         balancer.outage(None);
-        assert_eq!(balancer.now(&h1), TargetHealth::Absent);
+        assert_eq!(balancer.peek_health(&h1), TargetHealth::Absent);
         poll_once(balancer.join(&h1)).unwrap();
         assert_eq!(balancer.calls(), [Call::Join(h1)]);
     }
 
     #[test]
-    fn stalled_balancer_freezes_target_health() {
+    fn stalled_balancer_keeps_target_health_unchanged() {
         let balancer = FakeBalancer::new();
         let h1 = target("h1", 1);
         balancer.stall(true);

@@ -7,7 +7,7 @@ use std::{
 
 use model::HostId;
 
-use super::{Inventory, Listed, ListedState};
+use super::{Inventory, ListedHost, ListedState};
 use crate::{Fault, FaultKind};
 
 /// An in-memory inventory. Clones share their state, as all agents query the same cloud.
@@ -18,7 +18,7 @@ pub struct FakeInventory {
 
 #[derive(Debug, Default)]
 struct State {
-    hosts: Vec<Listed>,
+    hosts: Vec<ListedHost>,
     failures: VecDeque<FaultKind>,
     outage: Option<FaultKind>,
     calls: usize,
@@ -27,14 +27,14 @@ struct State {
 impl FakeInventory {
     /// Creates an inventory that lists `hosts` and does not fail.
     #[must_use]
-    pub fn new(hosts: Vec<Listed>) -> Self {
+    pub fn new(hosts: Vec<ListedHost>) -> Self {
         let inventory = Self::default();
         inventory.set(hosts);
         inventory
     }
 
     /// Replaces the listed hosts.
-    pub fn set(&self, hosts: Vec<Listed>) {
+    pub fn set(&self, hosts: Vec<ListedHost>) {
         self.lock().hosts = hosts;
     }
 
@@ -73,7 +73,7 @@ impl FakeInventory {
 
 #[async_trait::async_trait]
 impl Inventory for FakeInventory {
-    async fn list(&self) -> Result<Vec<Listed>, Fault> {
+    async fn list(&self) -> Result<Vec<ListedHost>, Fault> {
         let mut state = self.lock();
         state.calls += 1;
         match state.failures.pop_front().or(state.outage) {
@@ -92,15 +92,15 @@ mod tests {
 
     use super::*;
 
-    fn list(inventory: &FakeInventory) -> Result<Vec<Listed>, FaultKind> {
+    fn list(inventory: &FakeInventory) -> Result<Vec<ListedHost>, FaultKind> {
         match pin!(inventory.list()).poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(listed) => listed.map_err(|fault| fault.kind),
             Poll::Pending => panic!("the fake should never block"),
         }
     }
 
-    fn listed(host: &str) -> Listed {
-        Listed {
+    fn listed(host: &str) -> ListedHost {
+        ListedHost {
             host: host.parse().expect("valid name"),
             address: ([127, 0, 0, 1], 7400).into(),
             zone: None,
@@ -126,6 +126,6 @@ mod tests {
         let inventory = FakeInventory::new(vec![listed("h1"), listed("h2")]);
         inventory.terminate(&listed("h1").host);
         inventory.forget(&listed("h2").host);
-        assert_eq!(list(&inventory), Ok(vec![Listed { state: ListedState::Terminated, ..listed("h1") }]));
+        assert_eq!(list(&inventory), Ok(vec![ListedHost { state: ListedState::Terminated, ..listed("h1") }]));
     }
 }

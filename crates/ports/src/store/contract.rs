@@ -10,7 +10,7 @@ use std::{
 
 use model::{Release, ReleaseId};
 
-use super::{NotARelease, Progress, ReleaseStore};
+use super::{Progress, ReleaseStore, ResolveSourceError};
 use crate::{Fault, FaultKind};
 
 /// The test setup of a store. Initially nothing is staged.
@@ -45,8 +45,10 @@ pub async fn check<S: Fixture>(fixture: &S) {
 
 async fn resolves<S: Fixture>(fixture: &S) {
     let store = fixture.store();
-    let (one, two) = (fixture.add(false).await, fixture.add(true).await);
-    let (first, again) = (resolve(fixture, &one).await, resolve(fixture, &one).await);
+    let one = fixture.add(false).await;
+    let two = fixture.add(true).await;
+    let first = resolve(fixture, &one).await;
+    let again = resolve(fixture, &one).await;
     assert_eq!(first, again, "the same source is the same release");
     assert!(!first.migrates, "a release without bin/migrate migrates");
     let second = resolve(fixture, &two).await;
@@ -54,10 +56,10 @@ async fn resolves<S: Fixture>(fixture: &S) {
     assert_ne!(first.id, second.id, "two contents share an id");
     let bad = fixture.not_a_release().await;
     match store.resolve(&bad).await {
-        Err(NotARelease::Invalid { source_name, problem, next }) => {
+        Err(ResolveSourceError::Invalid { source_name, problem, next }) => {
             assert_eq!(source_name, bad, "another source was blamed");
-            assert!(!problem.is_empty(), "it does not say what is wrong");
-            assert!(!next.is_empty(), "it does not say what to do");
+            assert!(!problem.is_empty(), "the error describes no problem");
+            assert!(!next.is_empty(), "the error suggests no fix");
         }
         other => panic!("{bad} was {other:?}"),
     }
@@ -100,7 +102,7 @@ async fn a_failed_attempt_leaves_nothing<S: Fixture>(fixture: &S) {
         .stage(&release, &Progress::ignored())
         .await
         .expect_err("a source that is gone was staged");
-    assert!(!fault.attempted.is_empty(), "it does not say what was tried");
+    assert!(!fault.attempted.is_empty(), "the fault does not name the attempted action");
     assert!(!staged(fixture).await.contains(&release.id), "a failed attempt counts as staged");
     assert_permanent(fixture.store().verify(&release.id).await, "verifying after a failed attempt");
 }
@@ -130,15 +132,19 @@ async fn collects<S: Fixture>(fixture: &S) {
     store.stage(&releases[1], &Progress::ignored()).await.expect("staging again");
     let keep = BTreeSet::from([releases[0].id.clone()]);
     let removed = store.collect(&keep).await.expect("collecting");
-    let (first, then) = removed.split_at(before.len().min(removed.len()));
+    let (first, rest) = removed.split_at(before.len().min(removed.len()));
     assert_eq!(first.iter().cloned().collect::<BTreeSet<_>>(), before, "the oldest were not removed first");
     let oldest = [releases[2].id.clone(), releases[3].id.clone()];
-    assert_eq!(then, oldest, "the least recently staged go first, but none that is kept");
+    assert_eq!(rest, oldest, "the least recently staged go first, but none that is kept");
     let left: BTreeSet<ReleaseId> = releases.iter().map(|release| release.id.clone()).collect();
     let left: BTreeSet<ReleaseId> = left.into_iter().filter(|id| !oldest.contains(id)).collect();
     assert_eq!(staged(fixture).await, left, "after collecting");
     assert_permanent(store.verify(&oldest[0]).await, "verifying a removed release");
-    assert_eq!(store.collect(&keep).await.expect("collecting twice"), [], "the limit held already");
+    assert_eq!(
+        store.collect(&keep).await.expect("collecting twice"),
+        [],
+        "the store was already within its limit"
+    );
     let all = staged(fixture).await;
     assert_eq!(store.collect(&all).await.expect("collecting"), [], "all are kept");
     for id in &all {
@@ -147,7 +153,7 @@ async fn collects<S: Fixture>(fixture: &S) {
 }
 
 async fn resolve<S: Fixture>(fixture: &S, source: &str) -> Release {
-    let release = fixture.store().resolve(source).await.unwrap_or_else(|no| panic!("{source}: {no:?}"));
+    let release = fixture.store().resolve(source).await.unwrap_or_else(|error| panic!("{source}: {error:?}"));
     assert_eq!(release.source, source, "the release names another source");
     release
 }
@@ -156,9 +162,9 @@ async fn staged<S: Fixture>(fixture: &S) -> BTreeSet<ReleaseId> {
     fixture.store().staged().await.expect("listing the staged releases")
 }
 
-fn assert_permanent<T: std::fmt::Debug>(result: Result<T, Fault>, what: &str) {
+fn assert_permanent<T: std::fmt::Debug>(result: Result<T, Fault>, action: &str) {
     match result {
-        Err(fault) => assert_eq!(fault.kind, FaultKind::Permanent, "{what}: {fault:?}"),
-        Ok(done) => panic!("{what} gave {done:?}"),
+        Err(fault) => assert_eq!(fault.kind, FaultKind::Permanent, "{action}: {fault:?}"),
+        Ok(done) => panic!("{action} gave {done:?}"),
     }
 }

@@ -8,7 +8,7 @@ use std::{
 
 use model::{Release, ReleaseId};
 
-use super::{NotARelease, Progress, ReleaseStore};
+use super::{Progress, ReleaseStore, ResolveSourceError};
 use crate::{Fault, FaultKind};
 
 /// A call that reached the store. Calls with a scripted failure are not recorded.
@@ -112,9 +112,9 @@ impl State {
 
 #[async_trait::async_trait]
 impl ReleaseStore for FakeStore {
-    async fn resolve(&self, source: &str) -> Result<Release, NotARelease> {
+    async fn resolve(&self, source: &str) -> Result<Release, ResolveSourceError> {
         let state = self.begin_call(&format!("resolve {source}"), Some(Call::Resolve(source.to_owned())))?;
-        state.sources.get(source).cloned().ok_or_else(|| NotARelease::Invalid {
+        state.sources.get(source).cloned().ok_or_else(|| ResolveSourceError::Invalid {
             source_name: source.to_owned(),
             problem: "is not available".to_owned(),
             next: "push an available source".to_owned(),
@@ -197,7 +197,7 @@ mod tests {
 
     struct TestFixture {
         store: FakeStore,
-        made: Mutex<usize>,
+        release_count: Mutex<usize>,
     }
 
     impl Fixture for TestFixture {
@@ -209,9 +209,9 @@ mod tests {
             3
         }
         async fn add(&self, migrates: bool) -> String {
-            let mut made = self.made.lock().expect("lock poisoned");
-            *made += 1;
-            let release = release(*made, migrates);
+            let mut release_count = self.release_count.lock().expect("lock poisoned");
+            *release_count += 1;
+            let release = release(*release_count, migrates);
             self.store.offer(&release);
             release.source
         }
@@ -228,7 +228,7 @@ mod tests {
 
     #[test]
     fn obeys_the_contract() {
-        poll_once(contract::check(&TestFixture { store: FakeStore::new(3), made: Mutex::new(0) }));
+        poll_once(contract::check(&TestFixture { store: FakeStore::new(3), release_count: Mutex::new(0) }));
     }
 
     #[test]
@@ -242,7 +242,7 @@ mod tests {
             FaultKind::Throttled
         );
         match poll_once(store.resolve(&release.source)) {
-            Err(NotARelease::Fault(fault)) => assert_eq!(fault.kind, FaultKind::Transient),
+            Err(ResolveSourceError::Fault(fault)) => assert_eq!(fault.kind, FaultKind::Transient),
             other => panic!("resolved as {other:?}"),
         }
         store.outage(Some(FaultKind::Permanent));

@@ -15,7 +15,7 @@ use std::{
 
 use model::{Fence, ReleaseId};
 
-use self::state::{Service, State, accept};
+use self::state::{Service, State, accept_fence};
 use super::{ExecOptions, Exit, Launch, Observation, Readiness, Supervisor, SupervisorError};
 use crate::{Fault, FaultKind};
 
@@ -70,10 +70,10 @@ impl FakeSupervisor {
     }
 
     /// Simulates a readiness and status notification from the service. Has no effect unless it runs with [`Readiness::Notify`].
-    pub fn say(&self, ready: bool, status: Option<&str>) {
+    pub fn notify(&self, ready: bool, status: Option<&str>) {
         let mut state = self.lock();
         let notifies = |service: &&mut Service| {
-            service.run.is_ok() && service.launch.manner.readiness == Readiness::Notify
+            service.run.is_ok() && service.launch.options.readiness == Readiness::Notify
         };
         if let Some(service) = state.service.as_mut().filter(notifies) {
             (service.ready, service.status) = (ready, status.map(str::to_owned));
@@ -108,7 +108,7 @@ impl FakeSupervisor {
 
     /// The current observation. Never fails.
     #[must_use]
-    pub fn now(&self) -> Observation {
+    pub fn observation(&self) -> Observation {
         self.lock().observation()
     }
 
@@ -120,19 +120,19 @@ impl FakeSupervisor {
     fn call<T>(
         &self,
         attempted: &str,
-        act: impl FnOnce(&mut State) -> Result<T, SupervisorError>,
+        operation: impl FnOnce(&mut State) -> Result<T, SupervisorError>,
     ) -> Result<T, SupervisorError> {
         let mut state = self.lock();
         if state.failures > 0 {
             state.failures -= 1;
             return Err(fault(attempted, "scripted failure"));
         }
-        let done = act(&mut state);
+        let result = operation(&mut state);
         if state.lost_answers > 0 {
             state.lost_answers -= 1;
             return Err(fault(attempted, "scripted loss of the answer"));
         }
-        done
+        result
     }
 }
 
@@ -141,7 +141,7 @@ fn fault(attempted: &str, source: &str) -> SupervisorError {
 }
 
 /// Returns at most the last `limit` bytes of `text`, starting at a line boundary.
-fn end_of(text: &str, limit: usize) -> &str {
+fn tail_lines(text: &str, limit: usize) -> &str {
     if text.len() <= limit {
         return text;
     }
@@ -171,7 +171,7 @@ impl Supervisor for FakeSupervisor {
     async fn changed(&self, seen: u64) -> Result<Observation, SupervisorError> {
         poll_fn(|context| {
             let mut state = self.lock();
-            if state.change <= seen && state.failures == 0 {
+            if state.change_count <= seen && state.failures == 0 {
                 state.waiting.push(context.waker().clone());
                 return Poll::Pending;
             }
@@ -185,11 +185,11 @@ impl Supervisor for FakeSupervisor {
         self.call("start", |state| state.start(launch))
     }
 
-    async fn keep_running(&self, fence: Fence, keep: bool) -> Result<Observation, SupervisorError> {
+    async fn keep_running(&self, fence: Fence, auto_restart: bool) -> Result<Observation, SupervisorError> {
         self.call("keep running", |state| {
-            accept(&mut state.fence, fence)?;
+            accept_fence(&mut state.fence, fence)?;
             if let Some(service) = &mut state.service {
-                service.keep = keep;
+                service.auto_restart = auto_restart;
                 state.restart();
             }
             Ok(state.observation())
@@ -198,7 +198,7 @@ impl Supervisor for FakeSupervisor {
 
     async fn stop(&self, fence: Fence, _grace: Duration) -> Result<Observation, SupervisorError> {
         self.call("stop", |state| {
-            accept(&mut state.fence, fence)?;
+            accept_fence(&mut state.fence, fence)?;
             if state.service.take().is_some() {
                 state.notify_change();
             }
@@ -212,7 +212,7 @@ impl Supervisor for FakeSupervisor {
 
     async fn stop_migration(&self, fence: Fence, _grace: Duration) -> Result<Observation, SupervisorError> {
         self.call("stop the migration", |state| {
-            accept(&mut state.migration_fence, fence)?;
+            accept_fence(&mut state.migration_fence, fence)?;
             state.end_migration(Exit::Signal(SIGTERM));
             Ok(state.observation())
         })
@@ -220,7 +220,7 @@ impl Supervisor for FakeSupervisor {
 
     async fn tail(&self, fence: Fence, migration: bool, limit: usize) -> Result<String, SupervisorError> {
         self.call("read the log", |state| {
-            Ok(state.outputs.get(&(migration, fence)).map_or("", |text| end_of(text, limit)).to_owned())
+            Ok(state.outputs.get(&(migration, fence)).map_or("", |text| tail_lines(text, limit)).to_owned())
         })
     }
 }
@@ -234,6 +234,6 @@ pub fn launch(fence: Fence, release: ReleaseId, program: &Path) -> Launch {
         program: program.to_owned(),
         environment: BTreeMap::new(),
         working_directory: PathBuf::from("/"),
-        manner: ExecOptions::default(),
+        options: ExecOptions::default(),
     }
 }

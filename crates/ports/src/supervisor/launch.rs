@@ -18,7 +18,8 @@ pub struct Launch {
     /// The working directory.
     pub working_directory: PathBuf,
     #[serde(default)]
-    pub manner: ExecOptions,
+    #[serde(rename = "manner")]
+    pub options: ExecOptions,
 }
 
 /// Options for running a program. A keeper refuses a launch with an option that it does not know, rather than ignore the option.
@@ -66,16 +67,16 @@ pub struct Container {
     pub runtime: PathBuf,
     /// The unpacked image.
     pub root: PathBuf,
-    /// The host's id for the container's user 0 and group 0. The other ids follow it.
+    /// The id on the host to which the container's user 0 and group 0 are mapped. Higher ids are mapped consecutively.
     pub first_id: u32,
     /// The program's user, inside the container.
     pub uid: u32,
     pub gid: u32,
     pub groups: Vec<u32>,
-    /// A mount follows those that it is inside of.
+    /// The mounts, with parents before the mounts nested in them.
     pub mounts: Vec<Mount>,
-    /// Selects Docker's behaviour: a writable root, the program as process 1, and a seccomp filter. Each start keeps its
-    /// changes in a temporary folder below this one. An older keeper refuses the field.
+    /// If set, the container behaves as in Docker: a writable root, the program as process 1, and a seccomp filter. Each
+    /// start keeps its changes to the root in a temporary folder below this path. An older keeper refuses the field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scratch: Option<PathBuf>,
 }
@@ -95,8 +96,8 @@ pub struct Mount {
 }
 
 impl ExecOptions {
-    /// Whether a keeper that predates these options would run the program in the same way. A cgroup without limits only
-    /// helps to find processes.
+    /// Whether a keeper that predates these options would run the program in the same way. `cgroup` is ignored here,
+    /// because without limits it only helps the keeper to find the program's processes.
     #[must_use]
     pub fn is_plain(&self) -> bool {
         *self == Self { cgroup: self.cgroup.clone(), ..Self::default() }

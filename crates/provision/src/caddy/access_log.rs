@@ -1,4 +1,4 @@
-//! Reads the access logs of a front host.
+//! Reads the access logs of a front host: a host on which Caddy receives the requests for a service.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Deserializer, de::Error as _};
 
 use crate::{HostError, Request, Session, facts::Host};
 
-/// `scripts/caddy.sh` creates and deletes the folders that the sites name.
+/// The path of a service's access log. `scripts/caddy.sh` creates and deletes the log folders that site files refer to.
 pub(crate) fn path(service: &ServiceName) -> String {
     format!("/var/log/caddy/deployinator-{service}/access.log")
 }
@@ -15,7 +15,7 @@ pub(crate) fn path(service: &ServiceName) -> String {
 /// One line of Caddy's log.
 #[derive(Debug, Deserialize)]
 pub struct Entry {
-    /// Since 1970.
+    /// The time since the Unix epoch.
     #[serde(rename = "ts", deserialize_with = "seconds")]
     pub time: Duration,
     #[serde(deserialize_with = "seconds")]
@@ -39,14 +39,15 @@ fn seconds<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Er
 impl Entry {
     pub fn line(&self, front: &HostId) -> String {
         let LoggedRequest { remote_ip, method, host, uri } = &self.request;
-        // Visitors choose this text.
+        // This text is untrusted, so it is escaped.
         let request = format!("{method} {host}{uri}");
         let millis = self.duration.as_millis();
         format!("{front} {} {} {millis}ms from {remote_ip}", self.status, request.escape_debug())
     }
 }
 
-/// The last `count` requests of each file with at least this status. A line that a crash has cut off is skipped.
+/// From each log file, reads the last `count` requests whose HTTP status is at least `min_status`. Skips a line that
+/// a crash has truncated.
 pub fn read(
     session: &Session,
     front: &Host,

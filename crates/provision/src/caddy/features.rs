@@ -9,7 +9,7 @@ use crate::{
     options::{Domain, Feature, FeatureArgs, TrustedProxy},
 };
 
-/// The default has none, like a site of 0.4.
+/// The optional features of a site. All are off by default, which matches a site that Deployinator 0.4 created.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Features {
@@ -22,7 +22,7 @@ pub struct Features {
 }
 
 impl Features {
-    pub(crate) fn of_new_site() -> Self {
+    pub(crate) fn for_new_site() -> Self {
         Self { compresses: true, has_access_log: true, ..Self::default() }
     }
 

@@ -8,8 +8,9 @@ use atomicfile::PUBLIC;
 use super::{CADDYFILE, Caddy, SITES_DIR};
 use crate::{Request, Session, edits::apply_or_restore, facts::Host, request::Action};
 
-/// The harm of a reload beyond closed connections. Before 2.9, Caddy does not mask its close frame to the backend.
-fn hazard(host: &Host) -> Option<String> {
+/// A warning if reloading Caddy on this host could do more harm than closing connections. Before 2.9, Caddy sends an
+/// unmasked, and therefore invalid, WebSocket close frame to the backend.
+fn reload_warning(host: &Host) -> Option<String> {
     let caddy = &host.facts.caddy;
     let has_sites = caddy.sites().next().is_some() || !caddy.is_ours();
     (caddy.is_running && has_sites && !caddy.is_recent()).then(|| {
@@ -21,15 +22,17 @@ fn hazard(host: &Host) -> Option<String> {
     })
 }
 
-/// Prints the hazard of a reload, once in a command. Returns whether it may affect a connection that is open now.
+/// Prints the host's reload warning, if any, at most once per command. Returns whether the problem may affect a
+/// connection that is open now.
 pub fn warn(session: &Session, host: &Host) -> bool {
-    let Some(text) = hazard(host) else { return false };
+    let Some(text) = reload_warning(host) else { return false };
     session.warn_once(&text);
     let caddy = &host.facts.caddy;
     caddy.sites().flat_map(|site| site.ports).any(|port| caddy.peer_ports.contains(&port))
 }
 
-/// Warns about these hosts, and asks if an application has open connections.
+/// Prints the reload warnings of these hosts. If open connections are at risk and `may_ask` is set, asks the user for
+/// confirmation.
 pub fn confirm<'a>(
     session: &Session,
     hosts: impl IntoIterator<Item = &'a Host>,
@@ -42,7 +45,8 @@ pub fn confirm<'a>(
     if is_in_use && may_ask { session.frontend.confirm("reload Caddy") } else { Ok(()) }
 }
 
-/// Removes all of our sites with their logs, and Caddy itself if it is ours.
+/// Removes all sites that `setup` manages, with their logs. Also uninstalls Caddy if `setup` installed it and it serves
+/// nothing else.
 pub fn remove_sites(session: &Session, host: &Host) -> Result<(), Failure> {
     let caddy = &host.facts.caddy;
     if !caddy.imports_sites() && caddy.sites().next().is_none() && !caddy.is_reload_due {
@@ -66,7 +70,8 @@ pub(crate) fn load(
     let caddy = &host.facts.caddy;
     warn(session, host);
     let import = |is_wanted| if is_wanted { Request::ImportSites } else { Request::RemoveImport };
-    // Caddy keeps its running configuration if it rejects the new one, but would not start with those files.
+    // If Caddy rejects the new files, it keeps running with its old configuration, but its next start would fail. So the
+    // old files are restored after a failure.
     let mut restore = replace_files(files, &caddy.files);
     restore.push(import(caddy.imports_sites()));
     let attempt = |change: &[Request<'_>], last: Option<Request<'static>>| {
@@ -80,13 +85,15 @@ pub(crate) fn load(
     write.extend(replace_files(&caddy.files, files));
     let has_sites = Caddy { files: files.clone(), ..Caddy::default() }.sites().next().is_some();
     write.push(import(has_sites || (caddy.imports_sites() && !files.is_empty())));
-    // A stopped Caddy with a broken file of the user's must not prevent a removal.
+    // Skip the check when removing the last site from a stopped Caddy: an error in the user's own files must not
+    // prevent that removal.
     write.extend((has_sites || caddy.is_running).then_some(Request::CheckCaddy));
     attempt(&write, (!caddy.is_reload_due).then_some(Request::CaddyReloaded))?;
     attempt(&[Request::ReloadCaddy { starts }, Request::CaddyReloaded], Some(Request::EndCaddyReload))
 }
 
-/// Caddy may restart after any step, so a site never names a file that is missing.
+/// The requests that turn the files `from` into `to`. Caddy may restart after any request, so they are ordered such
+/// that a `.caddy` file never refers to a missing file: it is written last, and removed first.
 fn replace_files<'a>(from: &BTreeMap<String, String>, to: &'a BTreeMap<String, String>) -> Vec<Request<'a>> {
     let mut requests = Request::replace_files(SITES_DIR, PUBLIC, from, to);
     requests.sort_by_key(|request| match request {

@@ -41,7 +41,7 @@ fn zone(text: &str) -> Vec<Rule> {
         accepted.push(Rule::default());
     }
     if heading(text).contains("(default") {
-        return accepted.into_iter().map(|rule| Rule { is_of_default_zone: true, ..rule }).collect();
+        return accepted.into_iter().map(|rule| Rule { default_zone_only: true, ..rule }).collect();
     }
     let mut rules = Vec::new();
     for rule in accepted {

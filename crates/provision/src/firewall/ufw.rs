@@ -2,6 +2,7 @@
 
 use super::{Rule, network, tcp_ports};
 
+/// Each action of an incoming rule, and whether it denies the connection.
 const ACTIONS: [(&str, bool); 4] =
     [("ALLOW IN", false), ("LIMIT IN", false), ("DENY IN", true), ("REJECT IN", true)];
 

@@ -19,7 +19,7 @@ const CHECKSUMS: &str = "SHA256SUMS";
 const MAX_BYTES: u64 = 1 << 30;
 const MAX_REDIRECTS: u8 = 5;
 const NETWORK_TIMEOUT: Option<Duration> = Some(Duration::from_secs(30));
-const BUILD_THEM: &str = "build them in a clone of the repository with `cargo xtask package`, and add `--programs target/package`; or pass the URL of a release's files";
+const BUILD_HINT: &str = "build them in a clone of the repository with `cargo xtask package`, and add `--programs target/package`; or pass the URL of a release's files";
 
 /// The value of `--programs`.
 pub(super) enum Source {
@@ -45,7 +45,7 @@ impl Source {
         Err(Failure::new(Exit::Usage, "--programs cannot trust this URL", Some(next)))
     }
 
-    /// Of a release, it reads only the tarballs for these processors.
+    /// Reads the builds. From a release, reads only the tarballs for these processors.
     pub(super) async fn builds(&self, session: &Session, processors: &[&str]) -> Result<Vec<Build>, Failure> {
         if let Self::Folder(folder) = self
             && (folder.join(NAMES[0]).exists() || !folder.join(CHECKSUMS).exists())
@@ -76,7 +76,7 @@ fn unusable(text: String) -> Failure {
     Failure::new(
         Exit::Usage,
         text,
-        Some(&format!("the hosts need Linux builds of the programs: {BUILD_THEM}")),
+        Some(&format!("the hosts need Linux builds of the programs: {BUILD_HINT}")),
     )
 }
 
@@ -89,11 +89,11 @@ fn read_folder(folder: &Path) -> Result<Build, Failure> {
     NAMES.into_iter().map(read).collect::<Result<_, _>>().map(Build::new)
 }
 
-fn program(name: &'static str, content: Vec<u8>, place: &str) -> Result<Program, Failure> {
+fn program(name: &'static str, content: Vec<u8>, location: &str) -> Result<Program, Failure> {
     if content.starts_with(b"\x7fELF") {
         Ok(Program { name, content })
     } else {
-        Err(unusable(format!("{name} in {place} is not a Linux executable")))
+        Err(unusable(format!("{name} in {location} is not a Linux executable")))
     }
 }
 

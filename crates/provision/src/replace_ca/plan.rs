@@ -17,10 +17,10 @@ use crate::{
     options::ReplaceCa,
 };
 
-const ONE_FLEET: &str = "name only the hosts of one fleet, and select it with `--fleet NAME`";
+const ONE_FLEET_HINT: &str = "name only the hosts of one fleet, and select it with `--fleet NAME`";
 
-/// A host, and its agent's answer to root.
-pub(super) struct Surveyed {
+/// An inspected host, and its agent's view of the cluster.
+pub(super) struct SurveyedHost {
     pub(super) host: Host,
     pub(super) view: Option<ClusterView>,
 }
@@ -52,11 +52,19 @@ pub struct Plan {
 }
 
 impl Plan {
-    pub(super) fn new(mut hosts: Vec<Surveyed>, args: &ReplaceCa, admin: HostId) -> Result<Self, Failure> {
+    pub(super) fn new(
+        mut hosts: Vec<SurveyedHost>,
+        args: &ReplaceCa,
+        admin: HostId,
+    ) -> Result<Self, Failure> {
         let current: Vec<&ClusterView> =
             hosts.iter().flat_map(|it| &it.view).filter(|it| it.stale.is_none()).collect();
         if current.iter().any(|view| view.cluster != current[0].cluster) {
-            return Err(Failure::new(Exit::Rejected, "the hosts are in different clusters", Some(ONE_FLEET)));
+            return Err(Failure::new(
+                Exit::Rejected,
+                "the hosts are in different clusters",
+                Some(ONE_FLEET_HINT),
+            ));
         }
         let has_majority = !current.is_empty();
         let keeps_majority = current.first().is_some_and(|ClusterView { voters, .. }| {
@@ -64,7 +72,7 @@ impl Plan {
         });
         let members: BTreeSet<HostId> = match has_majority {
             true => current.iter().flat_map(|view| &view.hosts).map(|it| it.host.clone()).collect(),
-            false => hosts.iter().flat_map(Surveyed::known_hosts).collect(),
+            false => hosts.iter().flat_map(SurveyedHost::known_hosts).collect(),
         };
         hosts.retain(|it| args.hosts.contains(&it.host.ssh) || members.contains(&it.host.name()));
         hosts.retain(|it| !args.without.contains(&it.host.name()));
@@ -123,7 +131,7 @@ impl Plan {
     }
 }
 
-impl Surveyed {
+impl SurveyedHost {
     /// Every host that may be in the cluster, as far as this one knows.
     fn known_hosts(&self) -> Vec<HostId> {
         let seen = self.view.iter().flat_map(|view| &view.hosts).map(|it| it.host.clone());
@@ -143,17 +151,19 @@ fn common_name(edits: &[Edit]) -> Result<HostId, Failure> {
     for Edit { host, settings, .. } in edits {
         let shares_ca =
             cas.split_inclusive("-----END CERTIFICATE-----").any(|ca| !host.is_foreign(Some(ca.trim())));
-        // A host that an earlier run has skipped has only the old CA.
+        // A host that an earlier run has skipped has only the old CA, so an entry in the inventory is accepted too.
         let is_listed = matches!(&first.settings.inventory, config::Inventory::Static { hosts }
             if hosts.iter().any(|it| it.host == host.name() && it.address == settings.agent.advertise));
         if settings.cluster.name != *name || !(shares_ca || is_listed) {
-            return Err(host.refusal(&format!("it is not in the fleet of {}", first.host.ssh), ONE_FLEET));
+            return Err(
+                host.refusal(&format!("it is not in the fleet of {}", first.host.ssh), ONE_FLEET_HINT)
+            );
         }
         if !seen.insert(host.name()) {
             return Err(host.refusal(&format!("{} is named twice", host.name()), "name each host once"));
         }
     }
-    name.as_str().parse().map_err(|_| first.host.refusal("no CA can have its cluster.name", ONE_FLEET))
+    name.as_str().parse().map_err(|_| first.host.refusal("no CA can have its cluster.name", ONE_FLEET_HINT))
 }
 
 /// The host's configuration, with the admin's role.

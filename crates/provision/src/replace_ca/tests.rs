@@ -14,8 +14,9 @@ fn id(name: &str) -> HostId {
     name.parse().unwrap()
 }
 
-/// A host whose inventory has h1 and h2. Its agent answers unless `members` is empty.
-fn host(number: u8, members: &[&str]) -> Surveyed {
+/// Host number `number`, whose inventory lists h1 and itself (h1 lists h2). Its agent reports `members` as the
+/// cluster's hosts, or does not respond if `members` is empty.
+fn host(number: u8, members: &[&str]) -> SurveyedHost {
     let entry = |number| (id(&format!("h{number}")), SocketAddr::from(([10, 0, 0, number], 7100)));
     let (name, address) = entry(number);
     let files = [
@@ -30,13 +31,13 @@ fn host(number: u8, members: &[&str]) -> Surveyed {
     let view =
         serde_json::from_value(json!({ "cluster": "c1", "stale": null, "hosts": hosts, "voters": hosts }))
             .unwrap();
-    Surveyed {
+    SurveyedHost {
         host: Host { ssh: name.as_str().parse().unwrap(), requested_address: None, facts },
         view: (!members.is_empty()).then_some(view),
     }
 }
 
-fn plan(hosts: Vec<Surveyed>, without: &[&str], admin: &str) -> Result<Plan, Failure> {
+fn plan(hosts: Vec<SurveyedHost>, without: &[&str], admin: &str) -> Result<Plan, Failure> {
     let args = ReplaceCa {
         hosts: hosts.iter().map(|it| it.host.ssh.clone()).collect(),
         without: without.iter().copied().map(id).collect(),

@@ -31,10 +31,11 @@ use crate::{
     packages,
 };
 
-/// A host remembers a balancer's checks for 8 s. Until then, those that named no port prevent a blue-green update.
+/// A host remembers a balancer's health checks for 8 s. The checks of Caddy's previous configuration did not say which
+/// port they were for, and prevent a blue-green update until the host has forgotten them.
 const OLD_CHECKS_EXPIRY: Duration = Duration::from_secs(9);
 
-/// Returns the summary's lines about the sites.
+/// Carries out the plan. Returns the summary's lines about the sites.
 pub(super) async fn run(
     session: &mut Session,
     args: &Setup,
@@ -67,7 +68,7 @@ pub(super) async fn run(
     let mut sites = Vec::new();
     for front in &plan.fronts {
         match https::verify(session, front, args.timeout).await {
-            // A missing certificate must not keep a removed service's secrets on the hosts.
+            // During `remove`, only warn: failing over a certificate would leave the service's secrets on the hosts.
             Err(failure) if args.https.removed.is_some() => session.warn(&failure.text),
             lines => sites.extend(lines?),
         }
@@ -92,7 +93,7 @@ fn install(session: &mut Session, args: &Setup, plan: &Plan) -> Result<(), Failu
     for front in &plan.fronts {
         https::apply(session, front)?;
     }
-    // Once the hosts have their files, a resumed run could not tell that these services are new.
+    // Record the new services first: once the hosts have their files, a resumed run could not tell that they are new.
     session.local.record.pending_policies.extend(plan.fast.iter().cloned());
     record_grants(session, &plan.hosts, args)?;
     for edit in edits.iter().filter(|edit| edit.host.is_new()) {
@@ -152,7 +153,8 @@ fn install_prerequisites(session: &Session, plan: &HostPlan) -> Result<(), Failu
 fn recorded_host(session: &Session, plan: &HostPlan) -> RecordedHost {
     let name = plan.host.name();
     let address = plan.settings.agent.advertise;
-    // The user may have widened `agent.listen` for another purpose.
+    // Keep a recorded address even if the agent now listens on all interfaces: the user may have widened
+    // `agent.listen` for another purpose.
     let keeps_address = plan.host.facts.ssh_address != Some(address.ip())
         && session.local.record.hosts.iter().any(|it| it.name == name && it.agent == address.to_string());
     let agent = match keeps_address && !plan.host.is_new() {
@@ -176,7 +178,7 @@ fn record_grants(session: &mut Session, plans: &[HostPlan], args: &Setup) -> Res
     session.local.save()
 }
 
-/// Makes the recorded grants of these hosts.
+/// Grants these hosts the secrets of the services that `pending_grants` lists for them.
 async fn grant_secrets(session: &Session, plans: &[HostPlan], operator: &Operator) -> Result<(), Failure> {
     let pending = &session.local.record.pending_grants;
     let client = &session.client;
@@ -210,8 +212,9 @@ async fn grant_secrets(session: &Session, plans: &[HostPlan], operator: &Operato
 async fn set_policies(session: &mut Session, timeout: Duration, operator: &Operator) -> Result<(), Failure> {
     while let Some(service) = session.local.record.pending_policies.pop() {
         // A new cluster raises its level just after it has formed.
-        let goal = ("the fleet is not at level 5", "upgrade all agents; then run the same command again");
-        let status = cluster::poll(session, goal, timeout, async |client| {
+        let timeout_message =
+            ("the fleet is not at level 5", "upgrade all agents; then run the same command again");
+        let status = cluster::poll(session, timeout_message, timeout, async |client| {
             let status =
                 client.clone().verbatim().status(None).await.map_err(|error| Failure::from(error).text)?;
             if status.fleet_level >= LEVEL_5 {

@@ -23,7 +23,7 @@ fn kind(plan: &HostPlan) -> Option<Kind> {
 }
 
 /// Whether this run adds the rules that the host lacks.
-pub(super) fn is_opened(args: &Setup, plan: &HostPlan) -> bool {
+pub(super) fn will_open_ports(args: &Setup, plan: &HostPlan) -> bool {
     args.open_ports && kind(plan) == Some(Kind::Ufw) && !plan.openings.is_empty()
 }
 
@@ -36,7 +36,8 @@ pub(super) fn commands(plan: &HostPlan) -> Vec<String> {
 
 /// The needed ports that the host's firewall will not admit.
 fn closed_ports(args: &Setup, plan: &HostPlan) -> BTreeSet<u16> {
-    let missing = plan.openings.iter().filter(|_| !is_opened(args, plan)).flat_map(|opening| &opening.ports);
+    let missing =
+        plan.openings.iter().filter(|_| !will_open_ports(args, plan)).flat_map(|opening| &opening.ports);
     missing.chain(&plan.forbidden_ports).copied().collect()
 }
 
@@ -49,11 +50,11 @@ pub(super) async fn check(
 ) -> Result<(), Failure> {
     let mut lines = Vec::new();
     let mut remedies = BTreeSet::new();
-    let mut is_hopeless = false;
+    let mut is_fatal = false;
     for host in &plan.hosts {
         let Some(kind) = kind(host) else { continue };
         let name = host.host.name();
-        if !host.openings.is_empty() && !is_opened(args, host) {
+        if !host.openings.is_empty() && !will_open_ports(args, host) {
             lines.push(format!("{name}: {kind} lacks these rules:\n    {}", commands(host).join("\n    ")));
             remedies.insert(match kind {
                 Kind::Ufw => {
@@ -69,12 +70,11 @@ pub(super) async fn check(
             ));
             remedies.insert("remove or narrow the rule that denies it, which `ufw status numbered` lists; then repeat this command");
         }
-        is_hopeless =
-            is_hopeless || is_blocked(session, plan, host, &closed_ports(args, host), findings).await?;
+        is_fatal = is_fatal || is_blocked(session, plan, host, &closed_ports(args, host), findings).await?;
     }
     let text = lines.join("\n  ");
     let next = Vec::from_iter(remedies).join("; ");
-    if is_hopeless {
+    if is_fatal {
         return Err(Failure::new(Exit::Rejected, text, Some(&next)));
     }
     if !lines.is_empty() {
@@ -123,7 +123,8 @@ async fn is_blocked(
         .lists("blocked", &agent))
 }
 
-/// Warns of a port of a new domain that something else closes, such as the provider's firewall.
+/// Warns if this machine cannot reach port 80 or 443 of a new domain, although the host's known firewall rules allow
+/// it. The provider's firewall is a likely cause.
 pub(super) async fn check_visitors(session: &Session, args: &Setup, plan: &Plan) {
     for host in &plan.hosts {
         let name = host.host.name();
@@ -134,7 +135,7 @@ pub(super) async fn check_visitors(session: &Session, args: &Setup, plan: &Plan)
             is_pending || closed_ports(args, host).contains(port)
         };
         for domain in sites.flat_map(|site| &site.site.domains) {
-            // This machine may have only one of IPv4 and IPv6.
+            // Test only the first address, because this machine may lack either IPv4 or IPv6.
             let own = &resolve(&domain.to_string()).await & &session.addresses(&host.host).await;
             let Some(ip) = own.first() else { continue };
             for port in CADDY_PORTS.into_iter().filter(|port| !is_reported(port)) {
@@ -155,7 +156,7 @@ pub(super) fn open(
     plan: &Plan,
     findings: &mut Findings,
 ) -> Result<(), Failure> {
-    for host in plan.hosts.iter().filter(|host| is_opened(args, host)) {
+    for host in plan.hosts.iter().filter(|host| will_open_ports(args, host)) {
         for command in commands(host) {
             session.progress(&format!("{}: {command}", host.host.name()));
         }

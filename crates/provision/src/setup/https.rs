@@ -64,7 +64,8 @@ pub(super) struct Backend {
     pub(super) host: HostId,
     pub(super) ip: IpAddr,
     pub(super) ports: Vec<u16>,
-    /// The ports of a `beside` that this run adds.
+    /// The ports that this run adds for blue-green updates (`beside`). If they are closed, the service runs without
+    /// those.
     pub(super) optional: Vec<u16>,
     pub(super) ssh: Destination,
     /// This run adds the service to the host.
@@ -77,11 +78,11 @@ impl Front {
         self.sites.iter().any(|site| site.is_requested)
     }
 
-    pub(super) fn gains(&self, site: &FrontSite) -> bool {
+    pub(super) fn adds_site(&self, site: &FrontSite) -> bool {
         self.host.facts.caddy.site(&site.site.service).is_none()
     }
 
-    /// The packages that it lacks.
+    /// The packages that must be installed on this host.
     pub(super) fn packages(&self) -> Vec<&'static str> {
         let caddy = &self.host.facts.caddy;
         let all = [("caddy", caddy.version.is_some()), ("openssl", caddy.has_openssl)];
@@ -105,7 +106,8 @@ impl Front {
         self.needs_reload(&self.files(self.host.facts.caddy.is_recent()))
     }
 
-    /// Whether Caddy must load its configuration again, or be started. It reads a maintenance page at each request.
+    /// Whether Caddy must be reloaded or started. A changed maintenance page needs no reload, because Caddy reads the
+    /// page at each request.
     pub(super) fn needs_reload(&self, files: &BTreeMap<String, String>) -> bool {
         let caddy = &self.host.facts.caddy;
         let differs = |name: &String| !name.ends_with(".html") && files.get(name) != caddy.files.get(name);
@@ -115,7 +117,7 @@ impl Front {
     }
 }
 
-/// Installs Caddy if necessary, and gives it the sites. If it rejects them, it gets its old files back.
+/// Installs Caddy if necessary, and writes the site files. If Caddy rejects them, the old files are restored.
 pub(super) fn apply(session: &Session, front: &Front) -> Result<(), Failure> {
     let name = front.host.name();
     if front.sites.is_empty() {
@@ -153,7 +155,7 @@ fn install(session: &Session, front: &Front) -> Result<Option<Host>, Failure> {
         return Ok(None);
     }
     if host.facts.caddy.caddyfile.is_none() && names.contains(&"caddy") {
-        // The package starts Caddy at once. With its own file, that would have a public admin endpoint.
+        // Write our files first: the package starts Caddy at once, and its default Caddyfile has an open admin endpoint.
         let files = [(DROP_IN, OWN_DROP_IN), (CADDYFILE, OWN_CADDYFILE)];
         let requests = files.map(|(path, text)| Request::Write {
             path: path.to_owned(),
@@ -173,7 +175,8 @@ pub(super) async fn verify(
     front: &Front,
     timeout: Duration,
 ) -> Result<Vec<String>, Failure> {
-    let (name, mut lines) = (front.host.name(), Vec::new());
+    let name = front.host.name();
+    let mut lines = Vec::new();
     let caddy = &front.host.facts.caddy;
     let is_reloaded = front.needs_reload(&front.files(caddy.is_recent()));
     let is_serving = front.is_requested() || (caddy.is_running && (is_reloaded || caddy.imports_sites()));
@@ -202,7 +205,7 @@ pub(super) async fn verify(
             lines.push(format!(
                 "the site is down if {name} is; to add another front host: `deployinator setup --service {service} --front NAME --install`"
             ));
-        } else if !site.peers.is_empty() && front.gains(site) {
+        } else if !site.peers.is_empty() && front.adds_site(site) {
             lines.push(format!(
                 "{name} is ready for visitors from your TCP balancer, floating address or DNS records"
             ));
@@ -216,13 +219,16 @@ fn check_backends(session: &Session, front: &Host, site: &FrontSite) -> Result<(
     if remote.is_empty() {
         return Ok(());
     }
-    let requests: Vec<_> =
-        remote.iter().map(|it| Request::Reach(SocketAddr::new(it.ip, it.check.listen.port()))).collect();
+    let requests: Vec<_> = remote
+        .iter()
+        .map(|it| Request::AwaitResponder(SocketAddr::new(it.ip, it.check.listen.port())))
+        .collect();
     let report = session.run(&front.ssh, "reach the other hosts", &requests)?;
     let blocked: Vec<_> =
         remote.iter().filter(|it| report.all("unreachable").any(|ip| ip == it.ip.to_string())).collect();
     let Some(first) = blocked.first() else { return Ok(()) };
-    let (hosts, port) = (join(blocked.iter().map(|it| &it.host)), first.check.listen.port());
+    let hosts = join(blocked.iter().map(|it| &it.host));
+    let port = first.check.listen.port();
     let text = format!(
         "Caddy on {} cannot reach port {port} of {hosts}, so it sends no requests there",
         front.name()

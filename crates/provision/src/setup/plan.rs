@@ -58,13 +58,13 @@ pub(super) struct Plan {
     /// The services whose site has lost its last front host.
     pub(super) without_front: BTreeSet<ServiceName>,
     /// Warnings about choices that the user may not expect, and that are hard to change later.
-    pub(super) doubts: Vec<String>,
+    pub(super) warnings_to_confirm: Vec<String>,
 }
 
 /// The results of testing an earlier plan on the hosts.
 #[derive(Debug, Default)]
 pub(super) struct Findings {
-    /// The sites that get no `beside`, because a front host cannot reach that port.
+    /// The sites that get no blue-green updates (`beside`), because a front host cannot reach their second port.
     pub(super) without_beside: BTreeSet<ServiceName>,
     /// The warnings about closed ports. The summary repeats them.
     pub(super) closed_ports: Vec<String>,
@@ -174,12 +174,14 @@ impl Planner<'_> {
         }
         let networks =
             hosts.iter().filter_map(|it| self.unused_network(&it.host, it.settings.agent.advertise));
-        let doubts =
-            networks.chain(self.choice_of_services(&hosts)).chain(self.https.doubts.clone()).collect();
+        let warnings_to_confirm = networks
+            .chain(self.inherited_services_warning(&hosts))
+            .chain(self.https.warnings.clone())
+            .collect();
         Ok(Plan {
             fronts,
             without_front,
-            doubts,
+            warnings_to_confirm,
             fast: self.fast_services(&hosts)?,
             hosts,
             is_deployed,
@@ -193,7 +195,9 @@ impl Planner<'_> {
         address: SocketAddr,
         inventory: &Inventory,
     ) -> Result<Draft<'h>, Failure> {
-        let (mut files, mut warnings, mut copied_from) = (host.facts.files.clone(), Vec::new(), None);
+        let mut files = host.facts.files.clone();
+        let mut warnings = Vec::new();
+        let mut copied_from = None;
         if host.is_new() {
             copied_from = self.add_shared_files(&mut files, &mut warnings);
             let wildcard = self.wildcard(host, address);
@@ -225,7 +229,8 @@ impl Planner<'_> {
             [warnings, self.ignored_options(host, &after), checks::warnings(host, &settings, inventory)]
                 .concat();
 
-        // An agent that is still forming never forgets a host.
+        // Until the cluster has formed, a reload cannot remove a host from the agent's list, so restart the agent
+        // instead.
         let needs_restart = !self.record.formed || before.needs_restart(&after);
         let removed: Vec<_> = before.0.keys().filter(|name| !after.0.contains_key(*name)).cloned().collect();
         let mut files: Vec<_> =
@@ -235,10 +240,10 @@ impl Planner<'_> {
         let refresh = (host.facts.is_running && !(files.is_empty() && removed.is_empty())).then_some(refresh);
         let units =
             UNITS.into_iter().filter(|(name, _)| !host.facts.units.iter().any(|unit| unit == name)).collect();
-        let takes_images =
+        let accepts_images =
             matches!(settings.store, config::Store::Directory { .. }) && !settings.services.is_empty();
         let lacks_runc = !host.facts.has_runc && !self.findings.without_runc.contains(&host.name());
-        let installs_runc = self.args.https.install && takes_images && lacks_runc;
+        let installs_runc = self.args.https.install && accepts_images && lacks_runc;
         let borrows_account = checks::added_services(host, &settings)
             .any(|(_, it)| checks::borrowed_account(host, it).is_some());
         let host = host.clone();
@@ -289,7 +294,7 @@ impl Planner<'_> {
     }
 
     /// Says which services the new hosts get, if the existing ones run different sets.
-    fn choice_of_services(&self, plans: &[HostPlan]) -> Option<String> {
+    fn inherited_services_warning(&self, plans: &[HostPlan]) -> Option<String> {
         let (new, existing): (Vec<_>, Vec<_>) = plans.iter().partition(|plan| plan.host.is_new());
         let services = |plan: &HostPlan| plan.host.facts.files.services();
         let oldest = existing.first().filter(|_| !self.args.only)?;

@@ -1,4 +1,4 @@
-//! `setup --rebuild`: builds a fleet whose hosts are all gone again, under its own name and CA.
+//! `setup --rebuild`: recreates a fleet that has lost all of its hosts, with the same name and CA.
 
 mod backup;
 
@@ -19,9 +19,9 @@ pub(super) async fn begin(session: &mut Session, args: &Setup) -> Result<Option<
     let others = local.record.hosts.iter().filter(|it| it.ssh != new.ssh);
     let mut others: Vec<Host> = others.filter_map(|it| session.inspect(&it.ssh, None).ok()).collect();
     others.retain(|host| !host.is_foreign(ca.as_deref()));
-    let answers = !matches!(session.client.cluster().await, Err(ClientError::Unreachable { .. }));
+    let agent_responds = !matches!(session.client.cluster().await, Err(ClientError::Unreachable { .. }));
     let is_resumed = local.record.rebuild.is_some();
-    check_gone(&new, &others, answers, is_resumed)?;
+    check_gone(&new, &others, agent_responds, is_resumed)?;
 
     let admin = local.own_admin();
     if !is_resumed {
@@ -32,7 +32,7 @@ pub(super) async fn begin(session: &mut Session, args: &Setup) -> Result<Option<
     }
     if !is_resumed && !args.ssh.dry_run {
         session.frontend.confirm(&format!("rebuild fleet {} on {}", local.fleet, new.ssh))?;
-        // `ca renew` needs a host, so the user could not repair an expired certificate.
+        // Reissue the admin's certificate in case it has expired. The user cannot, because `ca renew` needs a host.
         if let Some((_, key)) = certificates::people(local).iter().find(|(name, _)| *name == admin) {
             certificates::invite(local, &admin, key, CERTIFICATE_DAYS)?;
         }
@@ -51,7 +51,7 @@ pub(super) async fn begin(session: &mut Session, args: &Setup) -> Result<Option<
 }
 
 /// Refuses a rebuild that would create a second cluster. `others` are the fleet's other hosts that SSH reaches.
-fn check_gone(new: &Host, others: &[Host], answers: bool, is_resumed: bool) -> Result<(), Failure> {
+fn check_gone(new: &Host, others: &[Host], agent_responds: bool, is_resumed: bool) -> Result<(), Failure> {
     let mut candidates = others.iter().chain((!is_resumed).then_some(new));
     if let Some(host) = candidates.find(|host| !host.has_lost_state()) {
         let next = format!(
@@ -60,7 +60,7 @@ fn check_gone(new: &Host, others: &[Host], answers: bool, is_resumed: bool) -> R
         );
         return Err(host.refusal("it still has an agent's state, so the fleet needs no rebuild", &next));
     }
-    if answers && !(is_resumed && new.facts.is_running) {
+    if agent_responds && !(is_resumed && new.facts.is_running) {
         let text = "an agent of the fleet still answers, so the fleet needs no rebuild";
         return Err(Failure::new(Exit::Rejected, text, Some("see what it lacks: `deployinator status`")));
     }
@@ -106,13 +106,14 @@ pub(super) async fn finish(
     local.save()
 }
 
-/// The fleet takes an import during a push only once the host has reported that it cannot get the old values.
+/// Waits until the host has reported that it cannot obtain the old secret values. Only then does the fleet accept
+/// `secrets import` during a push, as the summary advises.
 async fn wait_for_secret_reports(
     session: &Session,
     args: &Setup,
 ) -> Result<Vec<v1::ServiceSecrets>, Failure> {
-    let goal = ("the host has not reported its secrets", "run the same command again to resume");
-    cluster::poll(session, goal, args.timeout, async |client| {
+    let timeout_message = ("the host has not reported its secrets", "run the same command again to resume");
+    cluster::poll(session, timeout_message, args.timeout, async |client| {
         let services = client.secrets(None).await.map_err(|error| error.to_string())?.services;
         let is_searching = |host: &v1::SecretHost| host.granted && !host.complete && host.trouble.is_none();
         match services.iter().find(|it| !it.secrets.is_empty() && it.hosts.iter().any(is_searching)) {
@@ -141,7 +142,8 @@ fn service_steps(
     let last =
         service.completed.as_ref().map(|it| format!(" ({}, or a newer one)", it.id)).unwrap_or_default();
     let push = format!("the release of {name}{last}: `deployinator push FOLDER --service {name}`");
-    // A push waits for the secrets that the fleet knows of. An earlier import would try to restart the lost release.
+    // If the fleet knows of secrets, the push comes first and waits for their import. Importing first would try to
+    // restart the lost release.
     steps.extend(if names.is_empty() { [import, push] } else { [push, import] });
     steps
 }

@@ -54,7 +54,7 @@ pub(super) fn dry_run(
         let agent = &plan.settings.agent;
         summary = summary.line(format!("{} ({}, agent at {}):", agent.host, plan.host.ssh, agent.advertise));
         let caddy = fronts.iter().filter(|front| front.host.name() == agent.host).flat_map(caddy_steps);
-        let rules = firewalls::commands(plan).into_iter().filter(|_| firewalls::is_opened(args, plan));
+        let rules = firewalls::commands(plan).into_iter().filter(|_| firewalls::will_open_ports(args, plan));
         summary.details.extend(rules.chain(caddy).chain(steps(plan)).map(|step| format!("  {step}")));
     }
     summary
@@ -215,7 +215,7 @@ pub(super) fn ready(
         });
     }
     let is_bare = |it: &config::Service| it.port().is_none() && it.programs.command.is_none();
-    let next = match service.or(services.first()).filter(|_| 1 < services.len()) {
+    let next = match service.or(services.first()).filter(|_| services.len() > 1) {
         _ if plan.is_deployed => "see the hosts and their releases: `deployinator status`".to_owned(),
         _ if plans.iter().flat_map(|plan| plan.settings.services.values()).all(is_bare) => {
             "in your project, run `deployinator init` unless it has a deployinator.toml or bin/serve, then `deployinator push . --wait`".to_owned()

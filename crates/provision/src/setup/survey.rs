@@ -32,7 +32,8 @@ pub(super) fn needs_ipv6(session: &Session, plans: &[HostPlan]) -> Result<bool, 
     Ok(targets.iter().any(|addresses| addresses.iter().all(|it| report.lists("blocked", it))))
 }
 
-/// A firewall may still drop the agent's port, but rarely that of SSH.
+/// The addresses that test whether a host is reachable. They include the SSH port, because a firewall may still block
+/// the agent's port, but rarely blocks SSH.
 fn test_addresses(plan: &HostPlan) -> Vec<SocketAddr> {
     let agent = plan.settings.agent.advertise;
     plan.host
@@ -58,7 +59,8 @@ pub(super) async fn route(session: &Session, plan: &HostPlan) -> Route {
     if has_tunnel(session) {
         return Route::Tunnel;
     }
-    // A refusal would prove nothing: it may come from a router, or from another machine with that private address.
+    // Test the SSH port at the agent's address, and require an accepted connection. A refused one would prove nothing:
+    // the refusal may come from a router, or from another machine with that private address.
     let sshd = host.facts.ssh_port.filter(|_| differs).map(|port| SocketAddr::new(agent.ip(), port));
     match sshd {
         Some(sshd) if !accepts(sshd).await => Route::SshAddress,
@@ -159,14 +161,16 @@ pub(super) fn missing_files(
         let mut absent = &paths - &find(plan, &paths)?;
         for other in plans.iter().filter(|other| other.host.name() != plan.host.name()) {
             for path in find(other, &(&absent & &other.host.facts.files.paths()))? {
-                let (name, owner) = (plan.host.name(), other.host.name());
+                let name = plan.host.name();
+                let owner = other.host.name();
                 lines.push(format!(
                     "{name} lacks {path}, which its configuration names. Copy it from {owner} yourself"
                 ));
                 absent.remove(&path);
             }
         }
-        // Other paths may be folders, or files that the application creates.
+        // Of the remaining paths, report only required environment files. The others may be folders, or files that the
+        // application creates.
         let required =
             plan.settings.services.values().flat_map(|service| &service.programs.environment_files);
         let required: BTreeSet<String> =

@@ -36,13 +36,13 @@ pub(super) async fn append(world: &World, running: &RunningNode) -> bool {
     let within = world.rng.millis(100..=3000);
     let number = started;
     let outcome = match running.unless_crashed(running.node.propose(Append(number), within)).await {
-        Some(Ok((revision, place))) => {
+        Some(Ok((revision, position))) => {
             let state = running.node.state().borrow().clone();
-            if state.newest < revision || state.entries.get(place - 1) != Some(&number) {
+            if state.newest < revision || state.entries.get(position - 1) != Some(&number) {
                 record_violation(format!("{} acknowledged {number} but has not applied it", running.name));
             }
             world.count_event("appended");
-            Outcome::Appended { number, place }
+            Outcome::Appended { number, position }
         }
         None => Outcome::Unknown { number },
         Some(Err(error)) if error.may_still_commit() => {

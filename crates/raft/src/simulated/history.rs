@@ -17,7 +17,7 @@ pub(super) struct Call {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Outcome {
     /// The number was appended at this 1-based position.
-    Appended { number: u64, place: usize },
+    Appended { number: u64, position: usize },
     /// The append may have taken effect, or may do so later.
     Unknown { number: u64 },
     /// The append was rejected, and must never take effect.
@@ -28,15 +28,16 @@ pub(super) enum Outcome {
 
 /// Checks a run's calls against the final list.
 pub(super) fn check(calls: &[Call], list: &[u64]) -> Result<(), String> {
-    let places: BTreeMap<u64, usize> = list.iter().zip(1..).map(|(number, place)| (*number, place)).collect();
-    if places.len() != list.len() {
+    let positions: BTreeMap<u64, usize> =
+        list.iter().zip(1..).map(|(number, position)| (*number, position)).collect();
+    if positions.len() != list.len() {
         let mut seen = BTreeSet::new();
         let twice: Vec<_> = list.iter().filter(|number| !seen.insert(**number)).collect();
         return Err(format!("applied twice: {twice:?}"));
     }
     let mut ordered = Vec::new();
     for call in calls {
-        if let Some(rank) = rank(call, list, &places)? {
+        if let Some(rank) = rank(call, list, &positions)? {
             ordered.push((call, rank));
         }
     }
@@ -44,15 +45,15 @@ pub(super) fn check(calls: &[Call], list: &[u64]) -> Result<(), String> {
 }
 
 /// A call's rank in the linearization: `2n` for the n-th append, and `2n + 1` for a read of n entries.
-fn rank(call: &Call, list: &[u64], places: &BTreeMap<u64, usize>) -> Result<Option<usize>, String> {
+fn rank(call: &Call, list: &[u64], positions: &BTreeMap<u64, usize>) -> Result<Option<usize>, String> {
     match call.outcome {
-        Outcome::Appended { number, place } => match places.get(&number) {
-            Some(found) if *found == place => Ok(Some(2 * place)),
+        Outcome::Appended { number, position } => match positions.get(&number) {
+            Some(found) if *found == position => Ok(Some(2 * position)),
             Some(found) => Err(format!("{call:?} ended up at place {found}")),
             None => Err(format!("acknowledged, and lost: {call:?}")),
         },
-        Outcome::Unknown { number } => Ok(places.get(&number).map(|place| 2 * place)),
-        Outcome::Refused { number } if places.contains_key(&number) => {
+        Outcome::Unknown { number } => Ok(positions.get(&number).map(|position| 2 * position)),
+        Outcome::Refused { number } if positions.contains_key(&number) => {
             Err(format!("refused, but applied: {call:?}"))
         }
         Outcome::Refused { .. } => Ok(None),
@@ -75,11 +76,11 @@ fn check_real_time_order(ordered: &[(&Call, usize)]) -> Result<(), String> {
     returned.sort_by_key(|(call, _)| call.returned);
     let mut ended = returned.into_iter().peekable();
     let mut furthest = None;
-    for (call, place) in started {
+    for (call, position) in started {
         while let Some(earlier) = ended.next_if(|(earlier, _)| earlier.returned < call.started) {
-            furthest = furthest.filter(|(_, place)| earlier.1 <= *place).or(Some(*earlier));
+            furthest = furthest.filter(|(_, position)| earlier.1 <= *position).or(Some(*earlier));
         }
-        if let Some((earlier, _)) = furthest.filter(|(_, furthest)| place < furthest) {
+        if let Some((earlier, _)) = furthest.filter(|(_, furthest)| position < furthest) {
             return Err(format!(
                 "not linearizable: {earlier:?} returned before {call:?} started, but is ordered after it"
             ));
@@ -96,8 +97,8 @@ mod tests {
         Call { started, returned, outcome }
     }
 
-    fn appended(number: u64, place: usize) -> Outcome {
-        Outcome::Appended { number, place }
+    fn appended(number: u64, position: usize) -> Outcome {
+        Outcome::Appended { number, position }
     }
 
     fn read(length: usize, last: u64) -> Outcome {
@@ -149,8 +150,8 @@ mod tests {
             // An append that is visible before it was requested.
             (vec![call(1, 2, read(1, 5)), call(3, 4, Outcome::Unknown { number: 5 })], vec![5], "not lin"),
         ] {
-            let found = check(&calls, &list);
-            assert!(found.as_ref().is_err_and(|found| found.contains(why)), "{why}: {calls:?} {found:?}");
+            let result = check(&calls, &list);
+            assert!(result.as_ref().is_err_and(|error| error.contains(why)), "{why}: {calls:?} {result:?}");
         }
     }
 }

@@ -60,8 +60,8 @@ pub(super) fn violation() -> Option<String> {
 }
 
 /// Records an invariant violation. Only the first one is kept.
-pub(super) fn record_violation(what: String) {
+pub(super) fn record_violation(description: String) {
     APPLIED.with_borrow_mut(|applied| {
-        applied.violation.get_or_insert(what);
+        applied.violation.get_or_insert(description);
     });
 }

@@ -54,7 +54,7 @@ struct RunResult {
     calls: Vec<Call>,
     trace: Vec<String>,
     event_counts: BTreeMap<String, u64>,
-    end: Result<(), String>,
+    outcome: Result<(), String>,
 }
 
 /// Runs the simulation with one seed.
@@ -64,11 +64,11 @@ fn run_seed(seed: u64) -> RunResult {
     journal::begin();
     runtime.block_on(Runtime::scope(seed, async {
         let world = World::new(seed);
-        let end = timeout(10 * (FAULT_DURATION + RECOVERY_TIMEOUT), run(&world)).await;
-        let end = end.unwrap_or_else(|_| Err("the run did not finish".to_owned()));
+        let outcome = timeout(10 * (FAULT_DURATION + RECOVERY_TIMEOUT), run(&world)).await;
+        let outcome = outcome.unwrap_or_else(|_| Err("the run did not finish".to_owned()));
         let mut event_counts = world.event_counts();
         event_counts.extend(world.net.answered());
-        RunResult { calls: world.calls(), trace: world.trace(), event_counts, end }
+        RunResult { calls: world.calls(), trace: world.trace(), event_counts, outcome }
     }))
 }
 
@@ -121,9 +121,9 @@ async fn settle(world: &World) -> Result<Vec<u64>, String> {
             continue;
         };
         // Complete a voter change that a leader failure interrupted.
-        let now = leader.node.status().borrow().clone();
-        let voters: Vec<_> = now.quorums.last().into_iter().flatten().cloned().collect();
-        if now.changing && !faults::set_voters(&leader, &voters, false).await {
+        let status = leader.node.status().borrow().clone();
+        let voters: Vec<_> = status.quorums.last().into_iter().flatten().cloned().collect();
+        if status.changing && !faults::set_voters(&leader, &voters, false).await {
             continue;
         }
         if clients::append(world, &leader).await {
@@ -166,18 +166,18 @@ async fn wait_for_convergence(
 }
 
 fn describe_nodes(world: &World) -> String {
-    let one = |running: &RunningNode| {
-        let now = running.node.status().borrow().clone();
-        let role = if now.role == Role::Leader { "leads" } else { "does not lead" };
-        let quorums = now.quorums;
-        let log = now.last_log;
-        let applied = now.last_applied;
+    let describe = |running: &RunningNode| {
+        let status = running.node.status().borrow().clone();
+        let role = if status.role == Role::Leader { "leads" } else { "does not lead" };
+        let quorums = status.quorums;
+        let log = status.last_log;
+        let applied = status.last_applied;
         format!(
             "\n  {} {role} in term {}, of {quorums:?}, log to {log:?}, applied to {applied:?}",
-            running.name, now.term
+            running.name, status.term
         )
     };
-    world.running_nodes().iter().map(one).collect()
+    world.running_nodes().iter().map(describe).collect()
 }
 
 fn env_number(name: &str) -> Option<u64> {
@@ -207,15 +207,15 @@ fn history_is_linearizable_under_random_faults() {
     }
     drop(sender);
     for (seed, run) in runs {
-        if let Err(violation) = run.end {
+        if let Err(violation) = run.outcome {
             panic!(
                 "{}\n\nseed {seed}: {violation}\nTo reproduce:\n  DEPLOYINATOR_SEED={seed} cargo test -p raft --lib simulated",
                 run.trace.join("\n")
             );
         }
         completed += 1;
-        for (what, count) in run.event_counts {
-            *event_counts.entry(what).or_default() += count;
+        for (event, count) in run.event_counts {
+            *event_counts.entry(event).or_default() += count;
         }
     }
     assert_eq!(completed, seeds.count(), "a run has panicked");
@@ -223,7 +223,7 @@ fn history_is_linearizable_under_random_faults() {
     if only.is_none() && count >= SEEDS {
         let all = ["appended", "unknown outcome", "refused", "read", "power losses", "kills", "partitions"];
         let all = all.into_iter().chain(["changes of voters", "handed over", "snapshot", "pre_vote", "vote"]);
-        let missing: Vec<_> = all.filter(|what| !event_counts.contains_key(*what)).collect();
+        let missing: Vec<_> = all.filter(|event| !event_counts.contains_key(*event)).collect();
         assert!(missing.is_empty(), "not covered: {missing:?}");
     }
 }
@@ -235,6 +235,6 @@ fn same_seed_produces_same_run() {
     let other = run_seed(2);
     let differs = one.calls.iter().zip(&again.calls).find(|(one, again)| one != again);
     assert_eq!(differs, None, "of {} and {}", one.calls.len(), again.calls.len());
-    assert_eq!((one.trace, one.event_counts, one.end), (again.trace, again.event_counts, again.end));
+    assert_eq!((one.trace, one.event_counts, one.outcome), (again.trace, again.event_counts, again.outcome));
     assert_ne!(one.calls, other.calls);
 }

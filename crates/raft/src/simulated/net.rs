@@ -95,13 +95,13 @@ impl Net {
     }
 
     fn is_alive(&self, node: &NodeId, epoch: Epoch) -> bool {
-        self.endpoint(node).is_some_and(|(now, _)| now == epoch)
+        self.endpoint(node).is_some_and(|(current, _)| current == epoch)
     }
 
     /// Simulates one-way delivery. Never returns if the message is dropped.
     async fn deliver(&self, link: Link) {
-        let late = if self.rng.percent(3) { 50..=400 } else { 1..=8 };
-        let delay = self.rng.millis(late);
+        let latency_ms = if self.rng.percent(3) { 50..=400 } else { 1..=8 };
+        let delay = self.rng.millis(latency_ms);
         let is_lost = self.rng.percent(*self.loss.lock().unwrap());
         if is_lost || (self.cut.borrow_watched().contains(&link) && self.rng.percent(50)) {
             pending::<()>().await;

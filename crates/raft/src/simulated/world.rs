@@ -171,8 +171,8 @@ impl World {
         let running = self.running_nodes();
         let leaders: Vec<RunningNode> =
             running.iter().filter(|running| running.is_leader()).cloned().collect();
-        let of = if leaders.is_empty() { running } else { leaders };
-        (!of.is_empty()).then(|| self.rng.pick(&of))
+        let candidates = if leaders.is_empty() { running } else { leaders };
+        (!candidates.is_empty()).then(|| self.rng.pick(&candidates))
     }
 
     /// Records a violation if the node has stopped unexpectedly.
@@ -199,8 +199,8 @@ impl World {
     }
 
     /// Adds a line to the trace that is printed on failure.
-    pub(super) fn log(&self, what: impl AsRef<str>) {
-        let line = format!("{:>6} ms  {}", self.started_at.elapsed().as_millis(), what.as_ref());
+    pub(super) fn log(&self, message: impl AsRef<str>) {
+        let line = format!("{:>6} ms  {}", self.started_at.elapsed().as_millis(), message.as_ref());
         self.record.lock().unwrap().trace.push(line);
     }
 
@@ -209,8 +209,8 @@ impl World {
     }
 
     /// Counts an event for the coverage check.
-    pub(super) fn count_event(&self, what: &str) {
-        *self.record.lock().unwrap().event_counts.entry(what.to_owned()).or_default() += 1;
+    pub(super) fn count_event(&self, event: &str) {
+        *self.record.lock().unwrap().event_counts.entry(event.to_owned()).or_default() += 1;
     }
 
     pub(super) fn event_counts(&self) -> BTreeMap<String, u64> {

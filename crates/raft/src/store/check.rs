@@ -14,9 +14,9 @@ use crate::{
 /// Checks that every value can be decoded, and that the log has no gaps after the purge mark.
 pub(super) fn check<M: Machine>(store: &Store) -> Result<(), OpenError> {
     let path = || store.path().to_owned();
-    let unreadable = |what: String| {
+    let unreadable = |subject: String| {
         let path = path();
-        |source| OpenError::Unreadable { path, what, source }
+        |source| OpenError::Unreadable { path, what: subject, source }
     };
     let damaged = |problem: String| OpenError::Damaged { path: path(), problem };
 
@@ -29,8 +29,8 @@ pub(super) fn check<M: Machine>(store: &Store) -> Result<(), OpenError> {
         let machine = serde_json::from_slice::<M>(&snapshot.state)
             .map_err(io::Error::from)
             .map_err(unreadable("the snapshot's state".to_owned()))?;
-        if let Some(why) = machine.outgrown() {
-            return Err(OpenError::Outgrown { path: path(), why });
+        if let Some(why) = machine.unsupported_reason() {
+            return Err(OpenError::NewerState { path: path(), why });
         }
     }
 

@@ -26,26 +26,26 @@ struct State {
     durable: Vec<u8>,
     /// The ranges in which `written` and `durable` may differ.
     unflushed: Vec<std::ops::Range<usize>>,
-    held: bool,
+    flushes_blocked: bool,
     off: bool,
     /// The number of blocked flushes.
     waiting: usize,
 }
 
 impl Disk {
-    fn of(bytes: Vec<u8>) -> Self {
+    fn from_bytes(bytes: Vec<u8>) -> Self {
         let state = State { written: bytes.clone(), durable: bytes, ..State::default() };
         Self { state: Arc::new((Mutex::new(state), Condvar::new())) }
     }
 
     /// A copy with only the flushed writes.
     pub(crate) fn after_power_loss(&self) -> Self {
-        Self::of(self.state.0.lock().unwrap().durable.clone())
+        Self::from_bytes(self.state.0.lock().unwrap().durable.clone())
     }
 
     /// A copy with all writes.
     pub(crate) fn after_kill(&self) -> Self {
-        Self::of(self.state.0.lock().unwrap().written.clone())
+        Self::from_bytes(self.state.0.lock().unwrap().written.clone())
     }
 
     /// Makes all later flushes fail.
@@ -53,8 +53,8 @@ impl Disk {
         self.state.0.lock().unwrap().off = true;
     }
 
-    pub(super) fn hold_flushes(&self, held: bool) {
-        self.state.0.lock().unwrap().held = held;
+    pub(super) fn hold_flushes(&self, flushes_blocked: bool) {
+        self.state.0.lock().unwrap().flushes_blocked = flushes_blocked;
         self.state.1.notify_all();
     }
 
@@ -79,7 +79,8 @@ impl StorageBackend for Disk {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        let (mut state, len) = (self.state.0.lock().unwrap(), usize::try_from(len).unwrap());
+        let mut state = self.state.0.lock().unwrap();
+        let len = usize::try_from(len).unwrap();
         let before = state.written.len();
         state.written.resize(len, 0);
         // Mark the truncated range as dirty, in case the file grows again before the next flush.
@@ -91,7 +92,7 @@ impl StorageBackend for Disk {
         let mut state = self.state.0.lock().unwrap();
         state.waiting += 1;
         self.state.1.notify_all();
-        state = self.state.1.wait_while(state, |state| state.held).unwrap();
+        state = self.state.1.wait_while(state, |state| state.flushes_blocked).unwrap();
         state.waiting -= 1;
         if state.off {
             return Err(io::Error::other("this disk is off"));
@@ -128,15 +129,15 @@ impl Store {
         if !database.check_integrity().map_err(|error| damaged(error.to_string()))? {
             return Err(damaged("its checksums do not match".to_owned()));
         }
-        let store = Self::with_flusher(path.clone(), database, |store| Ok(flushes(store, pause)));
-        let store = store.and_then(|store| store.tables().map(|()| store));
+        let store = Self::with_flusher(path.clone(), database, |store| Ok(spawn_flusher(store, pause)));
+        let store = store.and_then(|store| store.create_tables().map(|()| store));
         let store = store.map_err(|error| damaged(error.to_string()))?;
         check::check::<M>(&store)?;
         Ok(store)
     }
 
     /// Creates any missing tables.
-    pub(super) fn tables(&self) -> io::Result<()> {
+    pub(super) fn create_tables(&self) -> io::Result<()> {
         self.write(|transaction| {
             transaction.open_table(META)?;
             transaction.open_table(LOG)?;
@@ -147,7 +148,7 @@ impl Store {
 }
 
 /// Like [`flush::start`], but uses a task instead of a thread.
-fn flushes(store: Weak<Inner>, pause: impl Fn() -> Duration + Send + 'static) -> flush::Flusher {
+fn spawn_flusher(store: Weak<Inner>, pause: impl Fn() -> Duration + Send + 'static) -> flush::Flusher {
     let (sender, mut waiting) = mpsc::unbounded_channel::<flush::FlushCallback>();
     drop(Runtime::spawn(async move {
         while let Some(first) = waiting.recv().await {

@@ -1,5 +1,5 @@
-//! The store's file, which uses the reserve on a full disk. Writes are retried below redb, because redb refuses all
-//! further work after one failed write.
+//! The store's file. On a full disk, it frees the reserved space (see `atomicfile::reserve`) and retries the write. The
+//! retry happens here, below redb, because redb refuses all further work after one failed write.
 
 use std::{
     fs::File,

@@ -43,7 +43,8 @@ impl Store {
         limit_bytes: usize,
     ) -> io::Result<Vec<Entry<M>>> {
         let raw = self.with(|database| {
-            // Capture both under the lock, so that a concurrent flush cannot hide an entry. An entry may appear in both.
+            // Begin the read and copy the pending entries under one lock, so that a concurrent flush cannot hide an
+            // entry. An entry may then be both stored and pending.
             let (transaction, tail) = {
                 let pending = self.pending();
                 (database.begin_read()?, pending.within(&range))
@@ -54,7 +55,8 @@ impl Store {
                 .range::<u64>(range)?
                 .take_while(|item| !matches!(item, Ok((index, _)) if first_pending <= index.value()))
                 .map(|item| item.map(|(_, entry)| Bytes::copy_from_slice(entry.value())));
-            let (mut entries, mut bytes) = (Vec::new(), 0);
+            let mut entries = Vec::new();
+            let mut bytes = 0;
             for entry in stored.chain(tail.into_iter().map(|(_, entry)| Ok(entry))) {
                 let entry = entry?;
                 if bytes > 0 && bytes + entry.len() > limit_bytes {
@@ -125,7 +127,7 @@ impl<M: Machine> RaftLogStorage<Types<M>> for Store {
             .into_iter()
             .map(|entry| Ok((entry.index(), encode(entry)?.into())))
             .collect::<io::Result<_>>()?;
-        if PENDING_LIMIT <= self.pending().entries.len() {
+        if self.pending().entries.len() >= PENDING_LIMIT {
             self.sync()?;
         }
         // Entries are readable immediately, so replication overlaps the flush. They are durable once `flushed` is called.

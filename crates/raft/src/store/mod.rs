@@ -6,7 +6,7 @@
 
 mod check;
 #[cfg(test)]
-mod cuts;
+mod crash_tests;
 #[cfg(test)]
 mod disk;
 mod file;
@@ -67,7 +67,7 @@ struct Inner {
     pending: Mutex<Pending>,
     /// Serializes writers, from copying `pending` until the written entries are removed from it.
     writer: Mutex<()>,
-    flushes: flush::Flusher,
+    flusher: flush::Flusher,
 }
 
 impl Store {
@@ -83,12 +83,12 @@ impl Store {
     ) -> io::Result<Self> {
         let mut started = Ok(());
         let inner = Arc::new_cyclic(|inner| {
-            let flushes = start(inner.clone()).unwrap_or_else(|error| {
+            let flusher = start(inner.clone()).unwrap_or_else(|error| {
                 started = Err(error);
                 Box::new(drop)
             });
             let (pending, writer) = Default::default();
-            Inner { path, database: RwLock::new(Some(database)), pending, writer, flushes }
+            Inner { path, database: RwLock::new(Some(database)), pending, writer, flusher }
         });
         started.map(|()| Self { inner })
     }
@@ -109,17 +109,17 @@ impl Store {
         self.inner.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn with<T>(&self, act: impl FnOnce(&Database) -> Result<T, redb::Error>) -> io::Result<T> {
+    fn with<T>(&self, operation: impl FnOnce(&Database) -> Result<T, redb::Error>) -> io::Result<T> {
         let database = self.inner.database.read().unwrap_or_else(|poisoned| poisoned.into_inner());
         match database.as_ref() {
-            Some(database) => act(database).map_err(|error| self.with_path(&error)),
+            Some(database) => operation(database).map_err(|error| self.with_path(&error)),
             None => Err(io::Error::new(io::ErrorKind::NotConnected, "the store is closed")),
         }
     }
 
     /// Calls `done` once all entries appended so far are durable.
     fn flush(&self, done: flush::FlushCallback) {
-        (self.inner.flushes)(done);
+        (self.inner.flusher)(done);
     }
 
     /// Flushes all pending entries synchronously.
@@ -137,14 +137,14 @@ impl Store {
         }
     }
 
-    fn read<T>(&self, act: impl FnOnce(&ReadTransaction) -> Result<T, redb::Error>) -> io::Result<T> {
-        self.with(|database| act(&database.begin_read()?))
+    fn read<T>(&self, operation: impl FnOnce(&ReadTransaction) -> Result<T, redb::Error>) -> io::Result<T> {
+        self.with(|database| operation(&database.begin_read()?))
     }
 
-    /// Writes the pending data and runs `act`, in one durable transaction.
-    fn write<T>(&self, act: impl FnOnce(&WriteTransaction) -> Result<T, redb::Error>) -> io::Result<T> {
+    /// Writes the pending data and runs `operation`, in one durable transaction.
+    fn write<T>(&self, operation: impl FnOnce(&WriteTransaction) -> Result<T, redb::Error>) -> io::Result<T> {
         let steps = |database: &Database| {
-            let _turn = self.inner.writer.lock().unwrap_or_else(PoisonError::into_inner);
+            let _guard = self.inner.writer.lock().unwrap_or_else(PoisonError::into_inner);
             let mut transaction = database.begin_write()?;
             transaction.set_durability(Durability::Immediate)?;
             // Without this, redb mistakes corruption of the last commit for a torn write and rolls it back after a
@@ -152,7 +152,7 @@ impl Store {
             transaction.set_two_phase_commit(true);
             let pending = self.pending().clone();
             pending.write(&transaction)?;
-            let answer = act(&transaction)?;
+            let answer = operation(&transaction)?;
             transaction.commit()?;
             self.pending().forget(&pending);
             Ok(answer)

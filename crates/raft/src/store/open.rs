@@ -54,7 +54,7 @@ pub enum OpenError {
     },
     /// The file is intact, but its state requires a newer release.
     #[error("open {}: {why}", path.display())]
-    Outgrown { path: PathBuf, why: String },
+    NewerState { path: PathBuf, why: String },
     /// The timers contradict each other.
     #[error("start node {node}: its timers contradict each other ({problem})")]
     Timers { node: NodeId, problem: String },
@@ -93,14 +93,14 @@ impl Store {
         Self::load::<M>(&path, || builder().create_with_backend(StoreFile::open(&path)?), node, cluster)
     }
 
-    /// Opens the database with `opened`, and validates it.
+    /// Opens the database with `open_database`, and validates it.
     pub(super) fn load<M: Machine>(
         path: &Path,
-        opened: impl FnOnce() -> Result<Database, DatabaseError>,
+        open_database: impl FnOnce() -> Result<Database, DatabaseError>,
         node: &NodeId,
         cluster: &ClusterId,
     ) -> Result<Self, OpenError> {
-        let mut database = guarded(path, opened)?;
+        let mut database = guarded(path, open_database)?;
         let identity = guarded(path, || identity(&database))?;
         identity.check(path, node, cluster)?;
         let damaged =
@@ -143,8 +143,9 @@ fn create(dir: &Path, path: &Path, node: &NodeId, cluster: &ClusterId) -> Result
 
 /// Creates the tables, and writes the format version, node id and cluster id.
 pub(super) fn initialize(database: &Database, node: &NodeId, cluster: &ClusterId) -> io::Result<()> {
-    let (node, cluster, format) =
-        (serde_json::to_vec(node)?, serde_json::to_vec(cluster)?, serde_json::to_vec(&FORMAT)?);
+    let node = serde_json::to_vec(node)?;
+    let cluster = serde_json::to_vec(cluster)?;
+    let format = serde_json::to_vec(&FORMAT)?;
     let steps = || -> Result<(), redb::Error> {
         let transaction = database.begin_write()?;
         {
@@ -237,10 +238,10 @@ thread_local! {
 fn catch_silently<T>(step: impl FnOnce() -> T) -> Option<T> {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
-        let before = panic::take_hook();
+        let previous_hook = panic::take_hook();
         panic::set_hook(Box::new(move |panicked| {
             if !PANIC_EXPECTED.get() {
-                before(panicked);
+                previous_hook(panicked);
             }
         }));
     });

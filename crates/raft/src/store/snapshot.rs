@@ -38,8 +38,9 @@ impl Store {
         vote: &Vote<M>,
         last: &LogId<M>,
     ) -> io::Result<()> {
-        let (meta, vote, last) =
-            (encode(snapshot.meta.clone())?, encode(vote.clone())?, encode(last.clone())?);
+        let meta = encode(snapshot.meta.clone())?;
+        let vote = encode(vote.clone())?;
+        let last = encode(last.clone())?;
         self.write(|transaction| {
             let mut table = transaction.open_table(SNAPSHOT)?;
             table.insert(KEY_SNAPSHOT_META, meta.as_slice())?;

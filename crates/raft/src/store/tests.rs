@@ -51,7 +51,7 @@ fn entry(index: u64) -> Entry<Tally> {
 }
 
 /// A closed file that holds the entries 0 to 199.
-async fn filled() -> TempDir {
+async fn populated_dir() -> TempDir {
     let dir = TempDir::new().unwrap();
     let mut store = open(dir.path()).unwrap();
     RaftLogStorageExt::<Types<Tally>>::blocking_append(&mut store, (0..200).map(entry)).await.unwrap();
@@ -82,13 +82,13 @@ async fn store_passes_openraft_test_suite() {
 
 #[tokio::test]
 async fn entries_survive_reopening() {
-    let dir = filled().await;
+    let dir = populated_dir().await;
     assert!(entries(&mut open(dir.path()).unwrap()).await.into_iter().eq((0..200).map(entry)));
 }
 
 #[tokio::test]
 async fn open_rejects_wrong_node_or_cluster() {
-    let dir = filled().await;
+    let dir = populated_dir().await;
     let other = Store::open::<Tally>(dir.path(), &"i-2_b".parse().unwrap(), &cluster());
     assert!(matches!(other, Err(OpenError::OtherNode { found, .. }) if found == node()));
     let other = Store::open::<Tally>(dir.path(), &node(), &"green".parse().unwrap());
@@ -98,7 +98,7 @@ async fn open_rejects_wrong_node_or_cluster() {
 
 #[tokio::test]
 async fn file_is_locked_until_closed() {
-    let dir = filled().await;
+    let dir = populated_dir().await;
     let first = open(dir.path()).unwrap();
     let task = first.clone();
     assert!(matches!(open(dir.path()), Err(OpenError::Locked { .. })));
@@ -109,7 +109,7 @@ async fn file_is_locked_until_closed() {
 
 #[tokio::test]
 async fn newer_format_is_refused() {
-    let dir = filled().await;
+    let dir = populated_dir().await;
     edit(dir.path(), |transaction| {
         let newer = serde_json::to_vec(&(FORMAT + 1)).unwrap();
         transaction.open_table(META).unwrap().insert(KEY_FORMAT, newer.as_slice()).unwrap();
@@ -119,17 +119,17 @@ async fn newer_format_is_refused() {
 
 #[tokio::test]
 async fn hole_in_the_log_is_refused() {
-    let dir = filled().await;
+    let dir = populated_dir().await;
     edit(dir.path(), |transaction| {
         transaction.open_table(LOG).unwrap().remove(100).unwrap();
     });
-    let refused = open(dir.path()).err().expect("the hole was accepted").to_string();
-    assert!(refused.contains("log entry 101 is where entry 100 should be"), "{refused}");
+    let error = open(dir.path()).err().expect("the hole was accepted").to_string();
+    assert!(error.contains("log entry 101 is where entry 100 should be"), "{error}");
 }
 
 #[tokio::test]
 async fn open_rejects_unknown_command() {
-    let dir = filled().await;
+    let dir = populated_dir().await;
     edit(dir.path(), |transaction| {
         let mut log = transaction.open_table(LOG).unwrap();
         let known = String::from_utf8(log.get(7).unwrap().unwrap().value().to_vec()).unwrap();
@@ -148,7 +148,7 @@ async fn open_rejects_unusable_directory() {
 
 #[tokio::test]
 async fn deleted_file_is_detected() {
-    let dir = filled().await;
+    let dir = populated_dir().await;
     Store::check_exists(dir.path()).unwrap();
     fs::remove_file(dir.path().join(FILE_NAME)).unwrap();
     assert!(matches!(Store::check_exists(dir.path()), Err(OpenError::Gone { .. })));
@@ -156,8 +156,8 @@ async fn deleted_file_is_detected() {
 
 #[tokio::test]
 async fn open_rejects_truncated_file() {
-    let whole = filled().await;
-    let bytes = fs::read(whole.path().join(FILE_NAME)).unwrap();
+    let original = populated_dir().await;
+    let bytes = fs::read(original.path().join(FILE_NAME)).unwrap();
     for length in [0, 1, 100, 4096, bytes.len() / 4, bytes.len() / 2, bytes.len() - 4096, bytes.len() - 1] {
         let dir = TempDir::new().unwrap();
         fs::write(dir.path().join(FILE_NAME), &bytes[..length]).unwrap();
@@ -172,9 +172,9 @@ async fn open_rejects_truncated_file() {
 /// Corruption must either be detected on open or leave the entries intact.
 #[tokio::test]
 async fn flipped_byte_is_refused_or_harmless() {
-    let whole = filled().await;
-    let bytes = fs::read(whole.path().join(FILE_NAME)).unwrap();
-    let mut refused = 0;
+    let original = populated_dir().await;
+    let bytes = fs::read(original.path().join(FILE_NAME)).unwrap();
+    let mut rejections = 0;
     for offset in (0..bytes.len()).step_by(bytes.len() / 97) {
         let dir = TempDir::new().unwrap();
         let mut damaged = bytes.clone();
@@ -182,25 +182,25 @@ async fn flipped_byte_is_refused_or_harmless() {
         fs::write(dir.path().join(FILE_NAME), &damaged).unwrap();
         match open(dir.path()) {
             Ok(mut store) => {
-                let whole = entries(&mut store).await.into_iter().eq((0..200).map(entry));
-                assert!(whole, "corruption at {offset} lost or changed entries");
+                let is_intact = entries(&mut store).await.into_iter().eq((0..200).map(entry));
+                assert!(is_intact, "corruption at {offset} lost or changed entries");
             }
-            Err(_) => refused += 1,
+            Err(_) => rejections += 1,
         }
     }
-    assert!(refused > 0, "no damage was found at all");
+    assert!(rejections > 0, "no damage was found at all");
 }
 
 #[tokio::test]
 async fn purged_log_requires_covering_snapshot() {
-    let dir = filled().await;
+    let dir = populated_dir().await;
     let mut store = open(dir.path()).unwrap();
     RaftLogStorage::<Types<Tally>>::purge(&mut store, log_id(149)).await.unwrap();
     assert!(entries(&mut store).await.into_iter().eq((150..200).map(entry)));
     store.close();
-    assert!(matches!(open(dir.path()), Err(OpenError::Damaged { .. })), "no snapshot holds what was purged");
+    assert!(matches!(open(dir.path()), Err(OpenError::Damaged { .. })), "no snapshot covers the purge");
 
-    let dir = filled().await;
+    let dir = populated_dir().await;
     let mut store = open(dir.path()).unwrap();
     store.save_snapshot(&snapshot(160)).unwrap();
     RaftLogStorage::<Types<Tally>>::purge(&mut store, log_id(149)).await.unwrap();
@@ -210,7 +210,7 @@ async fn purged_log_requires_covering_snapshot() {
 
 #[tokio::test]
 async fn late_snapshot_does_not_replace_a_newer_one() {
-    let dir = filled().await;
+    let dir = populated_dir().await;
     let store = open(dir.path()).unwrap();
     store.save_snapshot(&snapshot(160)).unwrap();
     store.save_snapshot(&snapshot(120)).unwrap();
@@ -221,7 +221,7 @@ async fn late_snapshot_does_not_replace_a_newer_one() {
 /// Simulates a crash by copying the open file after a vote, then corrupts the changed pages one at a time.
 #[tokio::test]
 async fn damaged_last_flush_never_loses_a_vote() {
-    let dir = filled().await;
+    let dir = populated_dir().await;
     let store = open(dir.path()).unwrap();
     let path = dir.path().join(FILE_NAME);
     let save_vote = |term| {
@@ -231,7 +231,7 @@ async fn damaged_last_flush_never_loses_a_vote() {
     };
     let (_, before) = save_vote(4);
     let (vote, after) = save_vote(5);
-    let mut refused = 0;
+    let mut rejections = 0;
     let copy = TempDir::new().unwrap();
     for (at, page) in after.chunks(PAGE_BYTES).enumerate().skip(1) {
         let from = at * PAGE_BYTES;
@@ -243,12 +243,12 @@ async fn damaged_last_flush_never_loses_a_vote() {
         damaged[from + changed] ^= 0xff;
         fs::write(copy.path().join(FILE_NAME), damaged).unwrap();
         match open(copy.path()) {
-            Err(OpenError::Damaged { .. }) => refused += 1,
+            Err(OpenError::Damaged { .. }) => rejections += 1,
             Err(other) => panic!("page {at}: refused as {other:?}"),
             Ok(store) => assert_eq!(store.get(KEY_VOTE).unwrap(), Some(vote.clone()), "page {at}"),
         }
     }
-    assert!(refused > 0, "no damage was found at all");
+    assert!(rejections > 0, "no damage was found at all");
 }
 
 fn snapshot(upto: u64) -> StoredSnapshot<Tally> {

@@ -114,7 +114,7 @@ pub(crate) struct SnapshotPart {
 
 /// The response to a [`SnapshotPart`].
 #[derive(Serialize, Deserialize)]
-pub(crate) struct PartTaken {
+pub(crate) struct PartAnswer {
     /// The number of bytes that the receiver has buffered. If it differs from the number sent, the transfer restarts.
     pub(crate) held_bytes: u64,
     /// The receiver's vote, if it is newer than the sender's. The sender must then step down.
@@ -144,5 +144,5 @@ impl Message for InstallSnapshot {
 }
 impl Message for SnapshotPart {
     const KIND: &'static str = "snapshot_part";
-    type Answer = PartTaken;
+    type Answer = PartAnswer;
 }

@@ -40,10 +40,10 @@ where
 #[test]
 fn messages_match_the_golden_file() {
     let mut golden = Golden::wire();
-    appends(&mut golden);
-    votes(&mut golden);
-    transfers(&mut golden);
-    snapshots(&mut golden);
+    assert_append_messages(&mut golden);
+    assert_vote_messages(&mut golden);
+    assert_transfer_messages(&mut golden);
+    assert_snapshot_messages(&mut golden);
     golden.assert_all_taken();
 }
 
@@ -69,7 +69,7 @@ fn heartbeat() -> AppendEntriesRequest<Raft> {
     AppendEntriesRequest { vote: leader_vote(), prev_log_id: None, entries: Vec::new(), leader_commit: None }
 }
 
-fn appends(golden: &mut Golden) {
+fn assert_append_messages(golden: &mut Golden) {
     assert_converts::<Append<TallyCommand>, _>(golden.take("append"), append());
     assert_converts::<Append<TallyCommand>, _>(golden.take("append.heartbeat"), heartbeat());
     for (name, answer) in [
@@ -83,7 +83,7 @@ fn appends(golden: &mut Golden) {
     }
 }
 
-fn votes(golden: &mut Golden) {
+fn assert_vote_messages(golden: &mut Golden) {
     let ordinary = VoteRequest::<Raft>::new(candidate_vote(), Some(log_id(9)));
     let transfer = VoteRequest { leadership_transfer: true, ..ordinary.clone() };
     assert_converts::<RequestVote, _>(golden.take("vote"), ordinary);
@@ -98,7 +98,7 @@ fn votes(golden: &mut Golden) {
     assert_converts::<VoteAnswer, _>(golden.take("vote.refused"), refused);
 }
 
-fn transfers(golden: &mut Golden) {
+fn assert_transfer_messages(golden: &mut Golden) {
     type Answer = <TransferLeader as Message>::Answer;
     let request = TransferLeaderRequest::<Raft>::new(leader_vote(), node("b"), Some(log_id(9)));
     assert_converts::<TransferLeader, _>(golden.take("transfer_leader"), request);
@@ -114,7 +114,7 @@ fn transfers(golden: &mut Golden) {
     }
 }
 
-fn snapshots(golden: &mut Golden) {
+fn assert_snapshot_messages(golden: &mut Golden) {
     let install = InstallSnapshot {
         vote: leader_vote().into(),
         meta: snapshot_meta().into(),
@@ -130,7 +130,7 @@ fn snapshots(golden: &mut Golden) {
         golden.take("snapshot_part"),
         &SnapshotPart { vote, upto, offset_bytes: 2, state_bytes: 6 },
     );
-    assert_serializes(golden.take("snapshot_part.taken"), &PartTaken { held_bytes: 4, deposed_by: None });
-    let deposed = PartTaken { held_bytes: 0, deposed_by: Some(candidate_vote().into()) };
+    assert_serializes(golden.take("snapshot_part.taken"), &PartAnswer { held_bytes: 4, deposed_by: None });
+    let deposed = PartAnswer { held_bytes: 0, deposed_by: Some(candidate_vote().into()) };
     assert_serializes(golden.take("snapshot_part.deposed"), &deposed);
 }

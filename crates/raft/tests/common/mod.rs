@@ -61,16 +61,16 @@ pub fn ids<const N: usize>(names: [&str; N]) -> BTreeSet<NodeId> {
     names.into_iter().map(id).collect()
 }
 
-/// Waits until the watched value satisfies `wanted`.
+/// Waits until the watched value satisfies `predicate`.
 pub async fn wait_for<T: Clone>(
     mut watched: watch::Receiver<T>,
-    what: &str,
-    wanted: impl Fn(&T) -> bool,
+    description: &str,
+    predicate: impl Fn(&T) -> bool,
 ) -> T {
-    match tokio::time::timeout(WAIT_TIMEOUT, watched.wait_for(wanted)).await {
+    match tokio::time::timeout(WAIT_TIMEOUT, watched.wait_for(predicate)).await {
         Ok(Ok(value)) => value.clone(),
-        Ok(Err(_)) => panic!("the node ended before {what}"),
-        Err(_) => panic!("deadline has elapsed: not within {WAIT_TIMEOUT:?}: {what}"),
+        Ok(Err(_)) => panic!("the node ended before {description}"),
+        Err(_) => panic!("deadline has elapsed: not within {WAIT_TIMEOUT:?}: {description}"),
     }
 }
 
@@ -177,8 +177,8 @@ impl Group {
         while Instant::now() < deadline {
             ticks.tick().await;
             for (name, host) in &self.hosts {
-                let leads = host.node.status().borrow().role == Role::Leader;
-                if leads && !self.network.is_cut(name) && host.node.confirm_leader(CALL_TIMEOUT).await {
+                let is_leader = host.node.status().borrow().role == Role::Leader;
+                if is_leader && !self.network.is_cut(name) && host.node.confirm_leader(CALL_TIMEOUT).await {
                     return name.clone();
                 }
             }
@@ -204,8 +204,8 @@ impl Group {
     pub async fn wait_for_convergence(&self, revision: Revision) -> Tally {
         let mut states = Vec::new();
         for (name, host) in &self.hosts {
-            let what = format!("{name} applies {revision}");
-            states.push(wait_for(host.node.state(), &what, |state| state.newest >= revision).await);
+            let description = format!("{name} applies {revision}");
+            states.push(wait_for(host.node.state(), &description, |state| state.newest >= revision).await);
         }
         assert!(states.windows(2).all(|pair| pair[0] == pair[1]), "the nodes differ");
         states[0].as_ref().clone()
@@ -214,9 +214,9 @@ impl Group {
     pub async fn wait_for_status(
         &self,
         name: &NodeId,
-        what: &str,
-        wanted: impl Fn(&RaftStatus) -> bool,
+        description: &str,
+        predicate: impl Fn(&RaftStatus) -> bool,
     ) -> RaftStatus {
-        wait_for(self.hosts[name].node.status(), &format!("{name}: {what}"), wanted).await
+        wait_for(self.hosts[name].node.status(), &format!("{name}: {description}"), predicate).await
     }
 }

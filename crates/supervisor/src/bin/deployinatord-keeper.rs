@@ -15,13 +15,13 @@ const EXIT_USAGE: u8 = 64;
 
 fn main() -> ExitCode {
     let arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
-    if let [word, argv @ ..] = &arguments[..]
-        && word == supervisor::container::SUBCOMMAND
+    if let [subcommand, argv @ ..] = &arguments[..]
+        && subcommand == supervisor::container::SUBCOMMAND
     {
         return supervisor::container::init::run(argv);
     }
-    let [word, option, dir] = &arguments[..] else { return usage() };
-    match word.to_str() {
+    let [subcommand, option, dir] = &arguments[..] else { return usage() };
+    match subcommand.to_str() {
         Some("keeper") if option == "--dir" => exit_code(supervisor::keeper::run(Path::new(dir))),
         Some("responder") if option == "--dir" => exit_code(supervisor::responder::run(Path::new(dir))),
         Some("command") if option == "--dir" => exit_code(supervisor::keeper::command::run(Path::new(dir))),

@@ -43,9 +43,9 @@ impl Group {
         match fs::create_dir(&self.dir) {
             // Leftover processes prevented the removal. The limits apply to them too.
             Err(e) if e.kind() == io::ErrorKind::AlreadyExists => {}
-            made => made.map_err(io_error("create", &self.dir))?,
+            result => result.map_err(io_error("create", &self.dir))?,
         }
-        // Whatever the umask, the program can read its limits.
+        // Set the mode explicitly, so that the program can read its limits regardless of the umask.
         let _ = fs::set_permissions(&self.dir, fs::Permissions::from_mode(0o755));
         let keeper_threads = fs::read_dir("/proc/self/task").map_or(1, |tasks| tasks.count() as u64);
         self.limit(&Limits { processes: limits.processes.map(|max| max + keeper_threads), ..*limits })
@@ -114,7 +114,7 @@ impl Group {
 
     /// Whether the cgroup hit its own memory limit, as opposed to the host running out of memory.
     pub(crate) fn hit_memory_limit(&self) -> bool {
-        0 < self.memory_events("oom ")
+        self.memory_events("oom ") > 0
     }
 
     fn memory_events(&self, name: &str) -> u64 {

@@ -16,8 +16,8 @@ impl Tree {
         tree
     }
 
-    fn find(&self, own: &str) -> Result<Delegation, CgroupError> {
-        Delegation::at(self.0.path(), Path::new(own))
+    fn find(&self, cgroup: &str) -> Result<Delegation, CgroupError> {
+        Delegation::from_own_cgroup(self.0.path(), Path::new(cgroup))
     }
 }
 
@@ -37,10 +37,10 @@ fn controllers_are_enabled_in_parent_cgroup() {
         ("system.slice/deployinatord.service", "cpu memory pids"),
         ("system.slice/deployinatord.service/agent", "memory"),
     ]);
-    let found = tree.find("/system.slice/deployinatord.service/agent").unwrap();
-    assert_eq!(found.base(), tree.0.path().join("system.slice/deployinatord.service"));
-    found.enable().unwrap();
-    let enabled = fs::read_to_string(found.base().join("cgroup.subtree_control")).unwrap();
+    let delegation = tree.find("/system.slice/deployinatord.service/agent").unwrap();
+    assert_eq!(delegation.base(), tree.0.path().join("system.slice/deployinatord.service"));
+    delegation.enable().unwrap();
+    let enabled = fs::read_to_string(delegation.base().join("cgroup.subtree_control")).unwrap();
     assert_eq!(enabled, "+memory +pids +cpu");
 }
 
@@ -58,9 +58,9 @@ fn services_cgroup_is_found_from_other_units() {
 #[test]
 fn undelegated_cgroup_is_rejected() {
     let tree = Tree::new(&[("", "cpu memory pids"), ("system.slice/deployinatord.service", "cpu")]);
-    for own in ["/system.slice/deployinatord.service", "/"] {
-        let error = tree.find(own).unwrap_err();
-        assert_eq!(error, CgroupError::NotDelegated { path: own.into() });
+    for cgroup in ["/system.slice/deployinatord.service", "/"] {
+        let error = tree.find(cgroup).unwrap_err();
+        assert_eq!(error, CgroupError::NotDelegated { path: cgroup.into() });
         assert!(error.to_string().ends_with("with the systemd units of packaging/systemd"), "{error}");
     }
 }
@@ -69,7 +69,7 @@ fn undelegated_cgroup_is_rejected() {
 fn tree_without_controllers_is_rejected() {
     let tree = Tree::new(&[("", ""), ("agent", "")]);
     let error = tree.find("/agent").unwrap_err();
-    assert_eq!(error, CgroupError::Bare { mount: tree.0.path().to_owned() });
+    assert_eq!(error, CgroupError::NoControllers { mount: tree.0.path().to_owned() });
 }
 
 #[test]
@@ -81,17 +81,17 @@ fn unenforceable_limits_are_dropped_with_warning() {
         processes: Some(9),
         core_bytes: None,
     };
-    let whole = Delegation { base: "/c".into(), controllers: Controller::ALL.into() };
-    assert_eq!(enforceable(&limits, Ok(&whole)), (limits, None));
-    let part = Delegation { controllers: [Controller::Memory].into(), ..whole };
-    let (kept, lost) = enforceable(&limits, Ok(&part));
-    assert_eq!(kept, Limits { cpu_weight: None, ..limits });
-    assert_eq!(lost.unwrap(), "limits.cpu_weight is not enforced: there is no cpu controller");
-    let (kept, lost) = enforceable(&limits, Err(&CgroupError::Missing));
-    assert_eq!(kept, Limits { cpu_weight: None, memory_bytes: None, ..limits });
+    let full = Delegation { base: "/c".into(), controllers: Controller::ALL.into() };
+    assert_eq!(enforceable(&limits, Ok(&full)), (limits, None));
+    let memory_only = Delegation { controllers: [Controller::Memory].into(), ..full };
+    let (enforced, actual_warning) = enforceable(&limits, Ok(&memory_only));
+    assert_eq!(enforced, Limits { cpu_weight: None, ..limits });
+    assert_eq!(actual_warning.unwrap(), "limits.cpu_weight is not enforced: there is no cpu controller");
+    let (enforced, actual_warning) = enforceable(&limits, Err(&CgroupError::Missing));
+    assert_eq!(enforced, Limits { cpu_weight: None, memory_bytes: None, ..limits });
     let warning =
         "limits.memory_bytes and limits.cpu_weight are not enforced: this system does not have cgroup v2";
-    assert_eq!(lost.unwrap(), warning);
+    assert_eq!(actual_warning.unwrap(), warning);
     assert_eq!(enforceable(&Limits::default(), Err(&CgroupError::Missing)), (Limits::default(), None));
 }
 
@@ -104,10 +104,10 @@ fn process_limit_leaves_room_for_keeper_to_spawn() {
     let empty = || fs::write(&file, "").unwrap();
     empty();
     let limits = Limits { processes: Some(1), ..Limits::default() };
-    // A non-empty directory cannot be removed, just like a populated cgroup.
+    // `create` cannot remove this non-empty directory, just like a populated cgroup, so `pids.max` stays in place.
     group.create(&limits).unwrap();
-    let room: u64 = fs::read_to_string(&file).unwrap().parse().unwrap();
-    assert!(room >= 2, "the keeper enters it, and its child is one more: {room}");
+    let pids_max: u64 = fs::read_to_string(&file).unwrap().parse().unwrap();
+    assert!(pids_max >= 2, "the limit should allow both the keeper and its child: {pids_max}");
     empty();
     group.limit(&limits).unwrap();
     assert_eq!(fs::read_to_string(&file).unwrap(), "1", "the exact limit applies after the spawn");
@@ -118,11 +118,11 @@ fn remove_deletes_nested_cgroups() {
     let dir = tempfile::tempdir().unwrap();
     let group = Group::new(dir.path(), Path::new("/state/web"), Writer::Service);
     group.create(&Limits::default()).unwrap();
-    let own = fs::read_dir(dir.path()).unwrap().next().unwrap().unwrap().path();
-    fs::create_dir_all(own.join("workers/one/deep")).unwrap();
-    fs::create_dir_all(own.join("workers/two")).unwrap();
+    let cgroup = fs::read_dir(dir.path()).unwrap().next().unwrap().unwrap().path();
+    fs::create_dir_all(cgroup.join("workers/one/deep")).unwrap();
+    fs::create_dir_all(cgroup.join("workers/two")).unwrap();
     group.remove();
-    assert!(!own.exists());
+    assert!(!cgroup.exists());
 }
 
 #[test]
@@ -134,10 +134,10 @@ fn limits_are_written_and_unset_ones_reset() {
     let missing = group.create(&limits).unwrap_err().to_string();
     assert!(missing.contains("memory.max: No such file"), "limits must not be skipped: {missing}");
     other.create(&Limits::default()).unwrap();
-    let mut made: Vec<PathBuf> =
+    let mut created: Vec<PathBuf> =
         fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path()).collect();
-    made.sort();
-    let [migrate, serve] = &made[..] else { panic!("{made:?}") };
+    created.sort();
+    let [migrate, serve] = &created[..] else { panic!("{created:?}") };
     assert!(migrate.to_string_lossy().ends_with("-migrate") && serve.to_string_lossy().ends_with("-serve"));
     for name in ["memory.max", "memory.swap.max", "pids.max", "cpu.weight"] {
         fs::write(serve.join(name), "").unwrap();

@@ -25,8 +25,8 @@ pub(super) enum CallError {
 
 /// Connects to the keeper that listens in `dir`.
 pub(super) async fn connect(dir: &Path) -> io::Result<UnixStream> {
-    let reach = SocketPath::new(dir)?;
-    UnixStream::connect(reach.path()).await
+    let socket = SocketPath::new(dir)?;
+    UnixStream::connect(socket.path()).await
 }
 
 /// Sends one request. Returns the path of the keeper's executable, and the reply.
@@ -42,8 +42,8 @@ pub(super) async fn exchange(
     write.write_all(&lines).await.map_err(CallError::Transient)?;
     let program = match read_message(&mut read).await? {
         Welcome::Ready { program, .. } => program,
-        Welcome::Refused { offered, spoken } => {
-            let problem = format!("the supervisor speaks version {spoken}, this program speaks {offered}");
+        Welcome::Refused { offered, supported } => {
+            let problem = format!("the supervisor speaks version {supported}, this program speaks {offered}");
             return Err(CallError::Permanent(io::Error::new(io::ErrorKind::Unsupported, problem)));
         }
     };

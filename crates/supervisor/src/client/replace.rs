@@ -20,7 +20,8 @@ impl KeeperClient {
         if let Ok(Ok((reported, _))) = timeout(REQUEST_TIMEOUT, observed).await
             && runs_other_executable(pid, &reported, wanted)
         {
-            // A busy keeper refuses to retire. A start of its running service is then rejected too, or is a no-op.
+            // A busy keeper refuses to retire. That is harmless: while its service runs, the start request that follows
+            // is rejected too, or is a no-op.
             if self.retire().await.is_ok() {
                 tracing::info!(old = %reported.display(), new = %wanted.display(), "replaced the supervisor");
             }

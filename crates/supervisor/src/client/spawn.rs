@@ -70,10 +70,9 @@ impl KeeperClient {
         let gone = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
         let mut executable = Path::new(program);
         let mut child = command(executable, arguments, log)?.spawn();
-        if let Some(otherwise) = self.options.otherwise.as_deref().filter(|_| child.as_ref().is_err_and(gone))
-        {
-            tracing::warn!(gone = %executable.display(), instead = %otherwise.display(), "the supervisor's executable is missing; using the fallback");
-            executable = otherwise;
+        if let Some(fallback) = self.options.fallback.as_deref().filter(|_| child.as_ref().is_err_and(gone)) {
+            tracing::warn!(gone = %executable.display(), instead = %fallback.display(), "the supervisor's executable is missing; using the fallback");
+            executable = fallback;
             child = command(executable, arguments, log)?.spawn();
         }
         let child =

@@ -20,11 +20,11 @@ use super::{
     scratch::Scratch,
 };
 
-/// A directory that every account can reach, and that hides nothing that runc needs.
+/// The bundle's mount point. Every account can reach it, and mounting over it hides nothing that runc needs.
 pub(super) const BUNDLE: &str = "/dev/shm";
 const NOTIFY_TARGET: &str = "/run/deployinator";
 const HOSTS: &str = "/etc/hosts";
-/// Name resolution works as on the host.
+/// The host's files that are mounted into the container, so that name resolution works as on the host.
 const HOST_FILES: [&str; 3] = ["/etc/resolv.conf", HOSTS, "/etc/hostname"];
 const RUN_FREE_BYTES: u64 = 64 << 20;
 
@@ -38,7 +38,7 @@ pub(super) fn create(
     let host_files =
         HOST_FILES.iter().map(Path::new).filter(|path| path.is_file()).map(|path| read_only(path, path));
     let wanted: Vec<Mount> = host_files.chain(container.mounts.iter().cloned()).chain(extra).collect();
-    // The sources may be below the bundle's mount point.
+    // Open the sources first, because the tmpfs would hide any that are below the bundle's mount point.
     let image = open(&container.root)?;
     let sources = wanted.iter().map(|mount| open(&mount.source)).collect::<io::Result<Vec<_>>>()?;
     mounts::tmpfs(bundle, "mode=711,size=64m")?;
@@ -55,11 +55,11 @@ pub(super) fn create(
     }
     for (number, (mount, source)) in wanted.iter().zip(&sources).enumerate() {
         let bound = bundle.join(number.to_string());
-        // Entry points that were written for Docker may add names.
+        // A writable root gets a copy of /etc/hosts, because entry points written for Docker may add names to it.
         let is_copied =
             scratch.is_some() && mount.source == Path::new(HOSTS) && !container.mounts.contains(mount);
         let result = if is_copied {
-            fs::copy(HOSTS, &bound).and_then(|_| give_to_root(container, &bound))
+            fs::copy(HOSTS, &bound).and_then(|_| chown_to_root(container, &bound))
         } else {
             bind(source, &bound, mount.is_writable)
         };
@@ -74,7 +74,7 @@ pub(super) fn create(
 pub(super) fn redirect_notify(variables: &mut BTreeMap<String, String>) -> Option<Mount> {
     let address = variables.get_mut("NOTIFY_SOCKET").filter(|address| address.starts_with('/'))?;
     let (folder, name) = address.rsplit_once('/')?;
-    // The folder, because a new keeper replaces the socket. It cannot be listed.
+    // Mount the folder, not the socket, which a new keeper replaces. The container cannot list the folder.
     let mount = read_only(Path::new(folder), Path::new(NOTIFY_TARGET));
     *address = format!("{NOTIFY_TARGET}/{name}");
     Some(mount)
@@ -84,50 +84,50 @@ pub(super) fn read_only(source: &Path, target: &Path) -> Mount {
     Mount { source: source.into(), target: target.into(), is_writable: false }
 }
 
-fn give_to_root(container: &Container, path: &Path) -> io::Result<()> {
+fn chown_to_root(container: &Container, path: &Path) -> io::Result<()> {
     lchown(path, Some(container.first_id), Some(container.first_id))
 }
 
-/// An image that is built from nothing has no `/tmp`.
+/// Creates `/tmp` if it is missing, as in an image that is built `FROM scratch`.
 fn create_tmp(container: &Container, tmp: &Path) -> io::Result<()> {
     if tmp.symlink_metadata().is_ok() {
         return Ok(());
     }
     fs::create_dir(tmp)?;
-    give_to_root(container, tmp)?;
+    chown_to_root(container, tmp)?;
     fs::set_permissions(tmp, Permissions::from_mode(0o1777))
 }
 
 /// Creates a writable copy of the image's `/run`, in memory.
-fn create_run(container: &Container, of_image: &Path, run: &Path) -> io::Result<()> {
+fn create_run(container: &Container, image_run: &Path, run: &Path) -> io::Result<()> {
     fs::create_dir(run)?;
     mounts::tmpfs(run, "mode=755")?;
-    give_to_root(container, run)?;
-    if of_image.symlink_metadata().is_ok_and(|found| found.is_dir()) {
-        copy_tree(of_image, run)?;
+    chown_to_root(container, run)?;
+    if image_run.symlink_metadata().is_ok_and(|metadata| metadata.is_dir()) {
+        copy_tree(image_run, run)?;
     }
     mounts::limit_tmpfs(run, RUN_FREE_BYTES)
 }
 
-/// Never follows a link, because it would resolve on the host.
+/// Copies a tree with its owners and modes. Never follows a symlink, because its target would resolve on the host.
 fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
-    let found = from.symlink_metadata()?;
-    if found.is_dir() {
+    let metadata = from.symlink_metadata()?;
+    if metadata.is_dir() {
         fs::create_dir_all(to)?;
         for entry in fs::read_dir(from)? {
             let entry = entry?;
             copy_tree(&entry.path(), &to.join(entry.file_name()))?;
         }
-    } else if found.is_symlink() {
+    } else if metadata.is_symlink() {
         symlink(fs::read_link(from)?, to)?;
-    } else if found.is_file() {
+    } else if metadata.is_file() {
         fs::copy(from, to)?;
-    } else if found.file_type().is_fifo() {
+    } else if metadata.file_type().is_fifo() {
         nix::unistd::mkfifo(to, nix::sys::stat::Mode::empty())?;
     } else {
         return Ok(());
     }
-    copy_access(&found, to)
+    copy_access(&metadata, to)
 }
 
 /// Gives `path` the owner and mode of `original`, which has the same type.
@@ -144,7 +144,7 @@ fn system_mounts() -> Vec<Value> {
     let fresh = |kind: &str, target: &str, options: &[&str]| json!({ "type": kind, "source": kind, "destination": target, "options": options });
     vec![
         fresh("proc", "/proc", &["nosuid", "noexec", "nodev"]),
-        // The user namespace cannot mount this anew, because it does not own the network namespace.
+        // Bind the host's /sys: mounting a new sysfs would require the user namespace to own the network namespace.
         bind_entry(Path::new("/sys"), Path::new("/sys")),
         fresh("tmpfs", "/dev", &["nosuid", "mode=755", "size=1m"]),
         fresh(

@@ -42,7 +42,7 @@ pub(super) fn program(spec: &Spec, argv: &[String], variables: &BTreeMap<String,
     if scratch.is_some() {
         allowed.push("CAP_SYS_CHROOT");
     }
-    let held: &[&str] = if *uid == 0 { &allowed } else { &[] };
+    let effective: &[&str] = if *uid == 0 { &allowed } else { &[] };
     let Limits { open_files, core_bytes, processes, .. } = spec.limits;
     let limits = [("RLIMIT_NOFILE", open_files), ("RLIMIT_CORE", core_bytes), ("RLIMIT_NPROC", processes)];
     let limits = limits.map(|(kind, max)| max.map(|max| json!({ "type": kind, "soft": max, "hard": max })));
@@ -52,7 +52,7 @@ pub(super) fn program(spec: &Spec, argv: &[String], variables: &BTreeMap<String,
         "cwd": spec.working_directory,
         "terminal": spec.mode == Mode::Terminal,
         "user": { "uid": uid, "gid": gid, "additionalGids": groups },
-        "capabilities": { "bounding": allowed, "permitted": held, "effective": held },
+        "capabilities": { "bounding": allowed, "permitted": effective, "effective": effective },
         "noNewPrivileges": true,
         "rlimits": limits.iter().flatten().collect::<Vec<_>>(),
     })

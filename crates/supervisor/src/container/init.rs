@@ -36,7 +36,7 @@ pub const EXIT_NOT_STARTED: u8 = 125;
 const GO_CRASH: i32 = 2;
 /// As the target of a signal: all other processes in init's pid namespace.
 const ALL_PROCESSES: Pid = Pid::from_raw(-1);
-/// How often to look for remaining processes during a stop. Only the reaper hears of their exits.
+/// How often to poll for remaining processes during a stop. Only the reaper is notified of their exits.
 const STOP_POLL_INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 20_000_000 };
 
 /// Runs `argv` in the container that the environment describes. Call this first, in a dedicated process.
@@ -56,14 +56,14 @@ pub fn run(argv: &[OsString]) -> ExitCode {
     }))
 }
 
-/// For a caller that has not created the pid namespace.
+/// Runs this executable again as process 1 of a new pid namespace, for a caller that has not created one.
 fn in_new_namespace(argv: &[OsString]) -> io::Result<u8> {
     let mut init = Command::new("/proc/self/exe");
     super::spawn(init.arg(SUBCOMMAND).args(argv))?.wait().map(exit_code)
 }
 
 fn as_init(argv: &[OsString]) -> io::Result<u8> {
-    // Otherwise it is named after `/proc/self/exe`.
+    // Set the process name, which would otherwise be `exe`, from `/proc/self/exe`.
     let _ = rustix::thread::set_name(c"deployinatord-i");
     let mut report = take_report()?;
     let started = Init::new().and_then(|init| Ok((init.start(argv)?, init)));
@@ -114,7 +114,7 @@ impl Init {
         self.scratch.is_none()
     }
 
-    /// An error means that the program has not run.
+    /// Starts the program with runc. An error guarantees that the program has not run.
     fn start(&self, argv: &[OsString]) -> io::Result<Started> {
         let runc = Runc { program: &self.spec.container.runtime, container: "deployinator" };
         let mut command = self.prepare(&runc, argv)?;
@@ -122,13 +122,14 @@ impl Init {
             log.connect(&mut command)?;
         }
         let mut child = runc.spawn(command)?;
-        // Only now, because the program would inherit the mask. The kernel drops the signals that process 1 does not block.
+        // Block all signals, because the kernel drops those that process 1 neither blocks nor handles. This must come
+        // after the spawn, or the program would inherit the mask.
         let _ = SigSet::all().thread_block();
         let program = match self.spec.mode {
             Mode::Terminal => Some(Pid::from_raw(child.id().cast_signed())),
             Mode::Trial => return Runc::check(child.wait()?).map(|()| Started::Ended(0)),
             Mode::Streams if self.has_reaper() => match child.wait() {
-                // Unless it crashes, `runc exec` fails before the program runs.
+                // An ordinary error of `runc exec` means that the program has not run. After a crash, that is unknown.
                 Ok(status) if status.code().is_some_and(|code| code != GO_CRASH) => {
                     Runc::check(status)?;
                     Runc::pid().ok()
@@ -142,7 +143,7 @@ impl Init {
                 status.is_ok_and(|status| status.success()).then_some(pid)
             }
         };
-        // A failure after which the program may have run counts as its exit.
+        // If runc failed but the program may have run, report an exit of the program instead of an error.
         Ok(program.map_or(Started::Ended(EXIT_NOT_STARTED), Started::Running))
     }
 
@@ -176,7 +177,7 @@ impl Init {
     /// Waits until the program has exited. During a stop, the other processes may finish too.
     fn supervise(&mut self, program: Pid) -> io::Result<u8> {
         let stop_signal = Signal::try_from(signal_number(self.spec.stop_signal).as_raw())?;
-        // `nix` cannot name real-time signals.
+        // Read only the standard signals, because `nix::Signal` cannot represent real-time ones.
         let signals = SignalFd::with_flags(&Signal::iterator().collect(), SfdFlags::SFD_NONBLOCK)?;
         let mut is_stopping = false;
         let code = loop {
@@ -201,7 +202,7 @@ impl Init {
             if self.spec.forwards_signals {
                 let _ = kill(ALL_PROCESSES, stop_signal);
             }
-            // Init and the reaper stay.
+            // Wait until only init and the reaper are left.
             while processes::all().is_ok_and(|alive| alive.len() > 2) {
                 self.copy_output(None, Some(&STOP_POLL_INTERVAL))?;
             }
@@ -240,7 +241,7 @@ fn reap(program: Pid) -> Option<u8> {
     None
 }
 
-/// Process 1 cannot kill itself, so a signal is reported as a shell does.
+/// Init's exit code for `status`. Process 1 cannot kill itself, so a signal becomes 128 + its number, as in a shell.
 fn exit_code(status: ExitStatus) -> u8 {
     let code = status.code().or(status.signal().map(|signal| 128 + signal));
     code.and_then(|code| u8::try_from(code).ok()).unwrap_or(EXIT_NOT_STARTED)

@@ -22,11 +22,11 @@ const NONE: Option<&str> = None;
 /// Enters a new mount namespace. The process must have only one thread.
 pub(super) fn isolate() -> io::Result<()> {
     unshare(CloneFlags::CLONE_NEWNS)?;
-    // The host can still unmount its file systems.
+    // With slave propagation, this namespace does not keep the host from unmounting its file systems.
     mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_SLAVE, NONE)?;
     let restricted = UNPRIVILEGED | MsFlags::MS_NOEXEC;
     mount(Some("proc"), "/proc", Some("proc"), restricted, NONE)?;
-    // This also keeps runc from moving the program out of the keeper's cgroup.
+    // Make /sys read-only. This also keeps runc from moving the program out of the keeper's cgroup.
     for point in mount_points()?.iter().filter(|point| point.starts_with("/sys")) {
         match mount(
             NONE,
@@ -54,7 +54,7 @@ pub(super) fn open(path: &Path) -> io::Result<OwnedFd> {
     opened.map_err(context(&format!("open {}", path.display())))
 }
 
-/// Leaves out the mounts below the source, which could not be made read-only in one step.
+/// Bind-mounts `source` at `target`. Not recursive, because submounts could not be made read-only in one step.
 pub(super) fn bind(source: &OwnedFd, target: &Path, is_writable: bool) -> io::Result<()> {
     let source = path_of(source);
     if source.is_dir() {
@@ -86,14 +86,15 @@ pub(super) fn limit_tmpfs(target: &Path, free_bytes: u64) -> io::Result<()> {
     Ok(mount(NONE, target, NONE, MsFlags::MS_REMOUNT | UNPRIVILEGED, Some(options.as_str()))?)
 }
 
-/// Makes this process's cgroup the root of `/sys/fs/cgroup`, by way of the new folder `staging`.
+/// Makes this process's cgroup the root of `/sys/fs/cgroup`. `staging` is created as a temporary mount point.
 ///
-/// Scripts read `memory.max` right there. Runtimes find it through `/proc/self/cgroup` and `mountinfo`, so those must agree.
+/// Scripts read their limit from `/sys/fs/cgroup/memory.max`. Language runtimes find that file through
+/// `/proc/self/cgroup` and `mountinfo`, so those two must agree with the new mount.
 pub(super) fn show_own_cgroup(staging: &Path) -> io::Result<()> {
     let listed = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let own =
         listed.lines().find_map(|line| line.strip_prefix("0::/")).map(|path| Path::new(CGROUPS).join(path));
-    // With cgroup v1, services have no memory limit.
+    // Skip cgroup v1, under which services have no memory limit.
     let Some(own) = own.filter(|own| own.join("cgroup.controllers").exists()) else { return Ok(()) };
     bind(&open(&own)?, staging, false)?;
     // If the host is itself a container, the mount may be locked. The new one then hides it.

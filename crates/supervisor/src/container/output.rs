@@ -15,7 +15,7 @@ use rustix::fs::{Mode, fchmod};
 
 /// The default capacity of a pipe.
 const CHUNK_BYTES: usize = 64 << 10;
-/// A program may change its user, and then reopen its output.
+/// Lets every user open the pipe, because a program may change its user and then reopen its output.
 const PIPE_MODE: Mode = Mode::from_raw_mode(0o666);
 
 pub(super) struct LogPipe {
@@ -51,7 +51,7 @@ impl LogPipe {
         Ok(())
     }
 
-    /// Copies one chunk to the log, without waiting for it. Returns whether there was one.
+    /// Copies one chunk of output to the log, without waiting for output. Returns whether there was any.
     pub(super) fn copy(&mut self) -> bool {
         let length = self.reader.read(&mut self.buffer).unwrap_or(0);
         // On a full disk the output is dropped, so that the program keeps running.

@@ -30,7 +30,7 @@ pub fn remove_unused_roots(dir: &Path) -> io::Result<()> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         opened => opened?,
     };
-    // A start holds this lock from creating its folder until it has locked that.
+    // Wait for starts in progress. Each holds the parent's lock until it has created and locked its own folder.
     parent.lock()?;
     let entries = fs::read_dir(dir)?.collect::<io::Result<Vec<_>>>()?;
     drop(parent);
@@ -60,13 +60,13 @@ pub(super) enum Scratch {
         name: String,
         locked: File,
     },
-    /// A full disk must not prevent a restart or a rollback.
+    /// A tmpfs, used when the disk is full, which must not prevent a restart or a rollback.
     Memory,
 }
 
 impl Scratch {
     pub(super) fn create(dir: &Path) -> io::Result<Self> {
-        // An old folder is no reason to fail this start, and the agent tries again.
+        // Failing to delete an old folder is no reason to fail this start. The agent retries the deletion.
         let _ = remove_unused_roots(dir);
         match Self::on_disk(dir) {
             Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
@@ -125,7 +125,7 @@ impl Scratch {
             |options: &str| mount(Some("overlay"), target, Some("overlay"), UNPRIVILEGED, Some(options));
         // Without `volatile`, which came with Linux 5.10, each exit flushes the whole disk.
         overlay(&format!("{options},volatile")).or_else(|_| overlay(&options)).map_err(overlay_error)?;
-        // The kernel falls back to this if it cannot use the work folder.
+        // The kernel mounts the overlay read-only if it cannot use the work folder.
         if statvfs(target)?.f_flag.contains(StatVfsMountFlags::RDONLY) {
             return Err(overlay_error(Errno::EROFS));
         }
@@ -136,7 +136,7 @@ impl Scratch {
 impl Drop for Scratch {
     fn drop(&mut self) {
         if let Self::Disk { parent, name, .. } = self {
-            // The keeper tries again, and reports a failure.
+            // Ignore errors: the keeper retries the deletion, and logs if that fails too.
             let _ = remove_tree(&path_of(parent).join(name));
         }
     }

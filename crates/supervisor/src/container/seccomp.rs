@@ -1,4 +1,4 @@
-//! A seccomp filter that closes the riskiest parts of the kernel that need no privilege.
+//! A seccomp filter that denies the riskiest system calls that an unprivileged process can make.
 //!
 //! It is a deny list, so a new system call never breaks an image. Calls that need a capability on the host fail anyway.
 

@@ -6,7 +6,7 @@ fn read_text(text: &str) -> Vec<(String, String)> {
     parse(text).unwrap_or_else(|error| panic!("{error:?} in {text:?}"))
 }
 
-fn one(text: &str) -> String {
+fn parse_value(text: &str) -> String {
     let [(name, value)] = &read_text(text)[..] else { panic!("{text:?} is not one variable") };
     assert_eq!(name, "A");
     value.clone()
@@ -28,7 +28,7 @@ fn values_are_read_as_systemd_documents_them() {
         ("A=\\", ""),
         ("A=é", "é"),
     ] {
-        assert_eq!(one(text), value, "{text:?}");
+        assert_eq!(parse_value(text), value, "{text:?}");
     }
 }
 
@@ -53,8 +53,8 @@ fn errors_name_the_line_but_not_the_value() {
         ("DEPLOYINATOR_HOST=x", 1, "set by Deployinator"),
         ("A=1\nB=secret\0", 2, "NUL byte"),
     ] {
-        let (at, message) = parse(text).unwrap_err();
-        assert_eq!(at, line, "{text:?}: {message}");
+        let (error_line, message) = parse(text).unwrap_err();
+        assert_eq!(error_line, line, "{text:?}: {message}");
         assert!(message.contains(problem) && !message.contains("secret"), "{text:?}: {message}");
     }
 }
@@ -72,8 +72,8 @@ fn later_files_override_and_optional_may_be_missing() {
     let file = |name: &str, optional| EnvironmentFile { path: dir.path().join(name), optional };
     fs::write(dir.path().join("one"), "A=1\nB=1\n").unwrap();
     fs::write(dir.path().join("two"), "B=2\n").unwrap();
-    let found = read(&[file("one", false), file("none", true), file("two", true)]).unwrap();
-    assert_eq!(found, BTreeMap::from([("A".into(), "1".into()), ("B".into(), "2".into())]));
+    let variables = read(&[file("one", false), file("none", true), file("two", true)]).unwrap();
+    assert_eq!(variables, BTreeMap::from([("A".into(), "1".into()), ("B".into(), "2".into())]));
     let missing = read(&[file("none", false)]).unwrap_err();
     assert!(missing.to_string().ends_with("/none"), "{missing}");
     fs::write(dir.path().join("bad"), "B\n").unwrap();
@@ -96,8 +96,10 @@ fn fuzzed_files_parse_or_fail_without_leaking() {
     ports::fuzz::Fuzzer::run(5000, |fuzzer| {
         let Ok(text) = model::text::decode(&fuzzer.mutate(seed)) else { return };
         match parse(&text) {
-            Ok(found) => {
-                assert!(found.iter().all(|(name, value)| check_name(name).is_ok() && !value.contains('\0')));
+            Ok(variables) => {
+                assert!(
+                    variables.iter().all(|(name, value)| check_name(name).is_ok() && !value.contains('\0'))
+                );
             }
             Err((line, problem)) => {
                 assert!(line <= text.split('\n').count() && !problem.contains("secret"), "{problem}");

@@ -139,7 +139,8 @@ impl<'a> Actions<'a> {
         if self.last_reboot_request.is_some_and(|last| last.elapsed() < REBOOT_RETRY_INTERVAL) {
             return;
         }
-        // A package manager may have started during the drain. The shutdown needs the other half of the limit.
+        // A package manager may have started during the drain. Wait for it for at most half of the boot timeout, which
+        // leaves the other half for the shutdown.
         if self.last_reboot_request.is_none() && !force {
             script::await_package_manager(trial.plan.limits.boot / 2);
         }

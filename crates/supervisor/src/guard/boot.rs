@@ -33,7 +33,9 @@ impl Entry {
 
     fn boots(&self, system: &Path) -> bool {
         let init = system.join("init");
-        self.init.as_ref().is_some_and(|own| Path::new(own) == init || nixos::resolve(&init) == self.init)
+        self.init
+            .as_ref()
+            .is_some_and(|entry_init| Path::new(entry_init) == init || nixos::resolve(&init) == self.init)
     }
 }
 
@@ -60,7 +62,8 @@ impl Loader {
         Ok(entries.into_iter().find(|entry| entry.boots(system.as_ref())))
     }
 
-    /// The option of the system `old` that keeps a trial from booting once, unattended, and then falling back.
+    /// Describes a boot loader option of the system `old` that rules out a trial boot, if there is one. A trial must
+    /// boot the new system once, without user input, and fall back to `old` at the next boot.
     fn obstacle(&self, old: &Path) -> io::Result<Option<String>> {
         if let Some(declared) = nixos::trial_boot_obstacles(old).into_iter().next() {
             return Ok(Some(declared));

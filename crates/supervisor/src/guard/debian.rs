@@ -1,4 +1,4 @@
-//! Reads the state of the package manager and of the installed kernels, on hosts that take `bin/apply`.
+//! Reads the state of the package manager and of the installed kernels, on hosts that are updated by `bin/apply`.
 
 use std::{
     fs::{self, File},
@@ -12,7 +12,7 @@ const DPKG_LOCKS: [&str; 2] = ["/var/lib/dpkg/lock-frontend", "/var/lib/dpkg/loc
 
 /// Describes the process that holds dpkg's lock, if any.
 #[must_use]
-pub fn package_manager() -> Option<String> {
+pub fn dpkg_lock_holder() -> Option<String> {
     let holder = |path| fcntl_getlk(File::open(path).ok()?, &FlockType::WriteLock.into()).ok()?;
     let pid = DPKG_LOCKS.into_iter().find_map(holder)?.pid.map(|pid| pid.as_raw_nonzero().get());
     let named = pid.and_then(|pid| Some((fs::read_to_string(format!("/proc/{pid}/comm")).ok()?, pid)));
@@ -34,11 +34,11 @@ pub fn newer_kernel() -> Option<String> {
 }
 
 fn newest(files: impl Iterator<Item = String>, running: &str) -> Option<String> {
-    let (own_version, own_flavour) = parse(running);
+    let (running_version, running_flavour) = parse(running);
     let releases = files.filter_map(|name| name.strip_prefix("vmlinuz-").map(str::to_owned));
     let newer = releases.filter(|release| {
         let (version, flavour) = parse(release);
-        flavour == own_flavour && own_version < version
+        flavour == running_flavour && running_version < version
     });
     newer.max_by_key(|release| parse(release).0)
 }

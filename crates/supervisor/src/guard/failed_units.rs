@@ -1,4 +1,4 @@
-//! Tells the systemd units that a new system has broken from those that had failed before, or are to be ignored.
+//! Finds the systemd units that a new system has broken, excluding ignored units and those that had already failed.
 
 use std::{collections::BTreeSet, io, path::Path};
 
@@ -15,17 +15,17 @@ type Units = BTreeSet<String>;
 /// The units that had failed before a switch. The list is saved, so that a repeated activation does not ignore units that
 /// the first one broke.
 pub(super) fn before_switch(tools: &Tools, trial: &Trial) -> io::Result<Units> {
-    files::remember(&job::runtime_file(FILE)?, &trial.fence, || failed(tools))
+    files::load_or_save(&job::runtime_file(FILE)?, &trial.fence, || failed(tools))
 }
 
-/// Saves the units that have failed before a trial boot, on the disk.
+/// Saves the list of already failed units before a trial boot. It goes to the disk, so that it survives the reboot.
 pub(super) fn save_for_boot(tools: &Tools, dir: &Path, trial: &Trial) -> io::Result<()> {
-    files::remember(&dir.join(FILE), &trial.fence, || failed(tools)).map(drop)
+    files::load_or_save(&dir.join(FILE), &trial.fence, || failed(tools)).map(drop)
 }
 
-/// The fault of a booted system that has broken units.
+/// Returns a fault if any unit has newly failed after a trial boot.
 pub(super) fn after_boot(tools: &Tools, dir: &Path, trial: &Trial) -> io::Result<Option<Fault>> {
-    let Some(before) = files::recall::<_, Units>(&dir.join(FILE), &trial.fence) else {
+    let Some(before) = files::load_cached::<_, Units>(&dir.join(FILE), &trial.fence) else {
         log("not checking for failed units, because the list from before the boot is missing");
         return Ok(None);
     };

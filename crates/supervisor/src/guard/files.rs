@@ -15,7 +15,7 @@ use super::cannot;
 
 const RECORD: &str = "trial.json";
 /// A file that reserves space for the next record, in case the disk fills up.
-const SPARE: &str = "trial.spare";
+const RESERVE: &str = "trial.spare";
 const SIGNAL: &str = "signal.json";
 const LOCK: &str = "guard.lock";
 /// Records are padded with spaces, so that each fits into the blocks of an earlier one.
@@ -34,7 +34,7 @@ pub fn read_trial(dir: &Path) -> io::Result<Option<Trial>> {
 
 fn parse(bytes: &[u8]) -> io::Result<Trial> {
     let trial: Trial = serde_json::from_slice(bytes)?;
-    if FORMAT < trial.format {
+    if trial.format > FORMAT {
         let reason = format!("its format {} needs a newer deployinatord", trial.format);
         return Err(io::Error::new(ErrorKind::InvalidData, reason));
     }
@@ -45,7 +45,7 @@ fn parse(bytes: &[u8]) -> io::Result<Trial> {
 pub(super) fn create_record(dir: &Path, trial: &Trial) -> io::Result<()> {
     remove(&dir.join(SIGNAL))?;
     let content = padded(trial)?;
-    replace(&dir.join(SPARE), &content, atomicfile::PRIVATE)?;
+    replace(&dir.join(RESERVE), &content, atomicfile::PRIVATE)?;
     replace(&dir.join(RECORD), &content, atomicfile::PRIVATE)
 }
 
@@ -53,14 +53,14 @@ pub(super) fn create_record(dir: &Path, trial: &Trial) -> io::Result<()> {
 pub(super) fn write_trial(dir: &Path, trial: &Trial) -> io::Result<()> {
     let content = padded(trial)?;
     replace(&dir.join(RECORD), &content, atomicfile::PRIVATE)
-        .or_else(|error| write_through_spare(dir, &content).map_err(|_| error))
+        .or_else(|error| write_through_reserve(dir, &content).map_err(|_| error))
 }
 
-fn write_through_spare(dir: &Path, content: &[u8]) -> io::Result<()> {
-    let spare = dir.join(SPARE);
-    overwrite(&spare, content)?;
-    renameat_with(CWD, &spare, CWD, dir.join(RECORD), RenameFlags::EXCHANGE)?;
-    atomicfile::sync_parent(&spare)
+fn write_through_reserve(dir: &Path, content: &[u8]) -> io::Result<()> {
+    let reserve = dir.join(RESERVE);
+    overwrite(&reserve, content)?;
+    renameat_with(CWD, &reserve, CWD, dir.join(RECORD), RenameFlags::EXCHANGE)?;
+    atomicfile::sync_parent(&reserve)
 }
 
 fn padded(trial: &Trial) -> io::Result<Vec<u8>> {
@@ -74,7 +74,8 @@ fn padded(trial: &Trial) -> io::Result<Vec<u8>> {
 /// # Errors
 /// The file cannot be written.
 pub fn write_signal(dir: &Path, signal: &Signal) -> io::Result<()> {
-    let (path, content) = (dir.join(SIGNAL), serde_json::to_vec(signal)?);
+    let path = dir.join(SIGNAL);
+    let content = serde_json::to_vec(signal)?;
     // On a full disk, the previous signal's block is reused.
     replace(&path, &content, atomicfile::PRIVATE)
         .or_else(|error| overwrite(&path, &content).map_err(|_| error))
@@ -101,7 +102,7 @@ pub fn is_running(dir: &Path) -> bool {
 }
 
 /// Reads the value that was saved at `path` for `key`.
-pub(super) fn recall<K: DeserializeOwned + PartialEq, T: DeserializeOwned>(
+pub(super) fn load_cached<K: DeserializeOwned + PartialEq, T: DeserializeOwned>(
     path: &Path,
     key: &K,
 ) -> Option<T> {
@@ -109,13 +110,13 @@ pub(super) fn recall<K: DeserializeOwned + PartialEq, T: DeserializeOwned>(
     (saved_key == *key).then_some(value)
 }
 
-/// Recalls a value, or observes and saves it. A restarted guard then still knows the state from before its action.
-pub(super) fn remember<K: Serialize + DeserializeOwned + PartialEq, T: Serialize + DeserializeOwned>(
+/// Loads the cached value, or observes and saves it, so a restarted guard still knows the state before its action.
+pub(super) fn load_or_save<K: Serialize + DeserializeOwned + PartialEq, T: Serialize + DeserializeOwned>(
     path: &Path,
     key: &K,
     observe: impl FnOnce() -> io::Result<T>,
 ) -> io::Result<T> {
-    if let Some(value) = recall(path, key) {
+    if let Some(value) = load_cached(path, key) {
         return Ok(value);
     }
     let value = observe()?;

@@ -32,7 +32,7 @@ const PROPERTIES: [&str; 5] = [
     "Environment=HOME=/root",
 ];
 /// The amount of output to keep for diagnosing a failure.
-const KEPT_BYTES: usize = 4 << 20;
+const BUFFER_BYTES: usize = 4 << 20;
 /// The amount of output to include in a [`Fault`].
 const TAIL_BYTES: usize = 4096;
 
@@ -44,12 +44,12 @@ pub(super) enum Exit {
     NotStarted(String),
 }
 
-pub(super) struct Finished {
+pub(super) struct JobResult {
     pub(super) exit: Exit,
     pub(super) output: String,
 }
 
-impl Finished {
+impl JobResult {
     /// Describes the exit of the program `name` as a failure.
     pub(super) fn failure(&self, name: &str) -> Fault {
         let reason = match &self.exit {
@@ -76,22 +76,22 @@ pub(super) struct Job<'a> {
 }
 
 impl Job<'_> {
-    pub(super) fn run(&self, tools: &Tools) -> io::Result<Finished> {
+    pub(super) fn run(&self, tools: &Tools) -> io::Result<JobResult> {
         stop_all(tools)?;
         if let Err(error) = access(self.program, Access::EXEC_OK) {
-            return Ok(Finished { exit: Exit::NotStarted(error.to_string()), output: String::new() });
+            return Ok(JobResult { exit: Exit::NotStarted(error.to_string()), output: String::new() });
         }
         let path = runtime_file("output")?;
         files::remove(&path)?;
         let mut output =
-            Output { file: File::create_new(&path).map_err(cannot("create", &path))?, kept: Vec::new() };
+            Output { file: File::create_new(&path).map_err(cannot("create", &path))?, buffer: Vec::new() };
         // Use a unique name, because an unkillable process keeps the previous unit loaded.
         let unit = format!("{UNIT_PREFIX}{}.service", now().0);
         let exit = self.start(tools, &unit, &path).and_then(|()| self.wait(tools, &unit, &mut output));
         log_failure(stop_all(tools));
-        while output.forward().is_ok_and(|bytes| bytes == KEPT_BYTES) {}
+        while output.forward().is_ok_and(|bytes| bytes == BUFFER_BYTES) {}
         log_failure(files::remove(&path));
-        Ok(Finished { exit: exit?, output: String::from_utf8_lossy(&output.kept).into_owned() })
+        Ok(JobResult { exit: exit?, output: String::from_utf8_lossy(&output.buffer).into_owned() })
     }
 
     fn start(&self, tools: &Tools, unit: &str, output: &Path) -> io::Result<()> {
@@ -107,7 +107,8 @@ impl Job<'_> {
     }
 
     fn wait(&self, tools: &Tools, unit: &str, output: &mut Output) -> io::Result<Exit> {
-        let (started, mut pid) = (Instant::now(), None);
+        let started = Instant::now();
+        let mut pid = None;
         loop {
             output.forward()?;
             let is_overdue = self.limit <= started.elapsed();
@@ -166,7 +167,7 @@ pub(super) fn runtime_file(name: &str) -> io::Result<PathBuf> {
 /// A job writes to a file, because a pipe would break if the guard were killed.
 struct Output {
     file: File,
-    kept: Vec<u8>,
+    buffer: Vec<u8>,
 }
 
 impl Output {
@@ -176,9 +177,9 @@ impl Output {
         if self.file.metadata()?.len() < self.file.stream_position()? {
             self.file.rewind()?;
         }
-        let bytes = (&self.file).take(KEPT_BYTES as u64).read_to_end(&mut self.kept)?;
-        let _ = io::stderr().write_all(&self.kept[self.kept.len() - bytes..]);
-        self.kept.drain(..self.kept.len().saturating_sub(KEPT_BYTES));
+        let bytes = (&self.file).take(BUFFER_BYTES as u64).read_to_end(&mut self.buffer)?;
+        let _ = io::stderr().write_all(&self.buffer[self.buffer.len() - bytes..]);
+        self.buffer.drain(..self.buffer.len().saturating_sub(BUFFER_BYTES));
         Ok(bytes)
     }
 }
@@ -202,7 +203,7 @@ mod tests {
 
     #[test]
     fn failure_output_is_truncated_at_char_boundary() {
-        let finished = Finished { exit: Exit::Code(1), output: "€".repeat(TAIL_BYTES) + "end" };
+        let finished = JobResult { exit: Exit::Code(1), output: "€".repeat(TAIL_BYTES) + "end" };
         let output = finished.failure("bin/apply").output;
         assert!(output.len() <= TAIL_BYTES && output.ends_with("€end"));
     }

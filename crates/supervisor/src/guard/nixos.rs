@@ -35,7 +35,7 @@ pub(super) fn trial_boot_obstacles(system: &Path) -> Vec<String> {
     struct Manifest {
         trial_boot_obstacles: Vec<String>,
     }
-    // The module of 0.3.0 does not write the field.
+    // The NixOS module of release 0.3.0 does not write this field, so a parse error counts as no obstacles.
     let manifest = serde_json::from_slice(&fs::read(system.join(MANIFEST)).unwrap_or_default());
     manifest.map(|manifest: Manifest| manifest.trial_boot_obstacles).unwrap_or_default()
 }

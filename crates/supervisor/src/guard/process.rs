@@ -23,13 +23,13 @@ pub fn run(dir: &Path) -> io::Result<()> {
     let lock = files::open_lock(dir)?;
     lock.lock().map_err(cannot("lock", dir))?;
     if let Some(trial) = files::read_trial(dir)?.filter(|trial| trial.outcome().is_none()) {
-        follow(dir, trial, &boot_id()?);
+        run_trial(dir, trial, &boot_id()?);
     }
     log_failure(units::uninstall(dir));
     Ok(())
 }
 
-fn follow(dir: &Path, trial: Trial, boot: &str) {
+fn run_trial(dir: &Path, trial: Trial, boot: &str) {
     let Trial { plan, step, stage, .. } = &trial;
     let old = plan.old.as_deref().unwrap_or_default();
     log(format_args!("starting at step {step}, {stage:?}: {:?} from {old:?} to {:?}", plan.method, plan.new));
@@ -37,7 +37,8 @@ fn follow(dir: &Path, trial: Trial, boot: &str) {
     let mut record = Record { dir, guard: Guard::new(trial), is_saved: true };
     let mut result = None;
     loop {
-        let (running, signal) = (nixos::running(), files::read_signal(dir));
+        let running = nixos::running();
+        let signal = files::read_signal(dir);
         record.advance(
             &Facts { now: now(), boot, running: running.as_deref(), signal: signal.as_ref() },
             result,
@@ -74,8 +75,8 @@ impl Record<'_> {
         if self.is_saved && !has_changed {
             return;
         }
-        let was_forward = before.fault.is_none();
-        if was_forward {
+        let had_no_fault = before.fault.is_none();
+        if had_no_fault {
             self.attach_agent_log();
         }
         let written = files::write_trial(self.dir, self.guard.trial());
@@ -90,7 +91,7 @@ impl Record<'_> {
             }
         }
         let Trial { step, stage, fault, .. } = self.guard.trial();
-        if let Some((_, fault)) = fault.as_ref().filter(|_| was_forward) {
+        if let Some((_, fault)) = fault.as_ref().filter(|_| had_no_fault) {
             log(format_args!("going back: {}", fault.reason));
         }
         log(format_args!("step {step}: {stage:?}"));
@@ -147,7 +148,7 @@ mod tests {
             drains: true,
             limits,
             ignored_units: Vec::new(),
-            is_return: false,
+            has_run_before: false,
             allows_unguarded_boot: false,
         };
         let fence = Fence { incarnation: Incarnation(1), revision: Revision(1) };
@@ -191,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn spare_file_is_used_when_creation_fails() {
+    fn reserve_file_is_used_when_creation_fails() {
         let dir = tempfile::tempdir().unwrap();
         files::create_record(dir.path(), &trial(Stage::Created)).unwrap();
         fs::create_dir(dir.path().join(format!(".tmp-{}-trial.json.new", std::process::id()))).unwrap();

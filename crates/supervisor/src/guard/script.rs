@@ -1,4 +1,4 @@
-//! Runs a release's `bin/apply`, and keeps a busy package manager from being blamed on the release.
+//! Runs a release's `bin/apply`. A failure caused by a busy package manager is not blamed on the release.
 
 use std::{
     io,
@@ -15,7 +15,7 @@ use model::system::{
 use super::{
     actions::wait_until,
     boot, debian, files,
-    job::{self, Exit, Finished, Job},
+    job::{self, Exit, Job, JobResult},
     log,
     tools::Tools,
 };
@@ -26,13 +26,14 @@ const LOCK_MESSAGES: [&str; 3] =
     ["Could not get lock /var/", "lock was locked by", "is locked by another process"];
 
 pub(super) fn apply(tools: &Tools, dir: &Path, id: &str, trial: &Trial) -> io::Result<ActionResult> {
-    let (release, limit, is_back) =
-        (dir.join("releases").join(id), trial.plan.limits.activate, trial.fault.is_some());
+    let release = dir.join("releases").join(id);
+    let limit = trial.plan.limits.activate;
+    let is_rollback = trial.fault.is_some();
     let options: [&str; 4] = [
         "--setenv=LANGUAGE=C",
         &format!("--working-directory={}", release.display()),
         &format!("--setenv=DEPLOYINATOR_RELEASE={id}"),
-        &format!("--setenv=DEPLOYINATOR_ROLLBACK={}", u8::from(is_back)),
+        &format!("--setenv=DEPLOYINATOR_ROLLBACK={}", u8::from(is_rollback)),
     ];
     let program = release.join("bin/apply");
     let job = Job { program: &program, arguments: &[], options: &options, limit };
@@ -40,16 +41,16 @@ pub(super) fn apply(tools: &Tools, dir: &Path, id: &str, trial: &Trial) -> io::R
     await_package_manager(limit);
     // A kernel that another program installed, such as unattended-upgrades, is no reason for this release to reboot.
     let kernel_file = job::runtime_file("kernel.json")?;
-    let remember_kernel =
-        || files::remember(&kernel_file, &(trial.fence, is_back), || Ok(debian::newer_kernel()));
-    let mut kernel_before: Option<String> = remember_kernel()?;
+    let cached_kernel =
+        || files::load_or_save(&kernel_file, &(trial.fence, is_rollback), || Ok(debian::newer_kernel()));
+    let mut kernel_before: Option<String> = cached_kernel()?;
     let mut finished = job.run(tools)?;
-    // The script is safe to run twice, because a restarted guard repeats it too.
+    // Retrying is safe: the script must be idempotent anyway, because a restarted guard also runs it again.
     while was_locked_out(&finished) && started.elapsed() < limit {
         thread::sleep(LOCK_POLL_INTERVAL);
         await_package_manager(limit.saturating_sub(started.elapsed()));
         files::remove(&kernel_file)?;
-        kernel_before = remember_kernel()?;
+        kernel_before = cached_kernel()?;
         finished = job.run(tools)?;
     }
     if finished.exit != Exit::Code(0) {
@@ -74,12 +75,12 @@ pub(super) fn apply(tools: &Tools, dir: &Path, id: &str, trial: &Trial) -> io::R
 }
 
 pub(super) fn await_package_manager(limit: Duration) {
-    if let Some(holder) = debian::package_manager() {
+    if let Some(holder) = debian::dpkg_lock_holder() {
         log(format_args!("waiting for dpkg's lock, which {holder} holds"));
-        wait_until(limit, LOCK_POLL_INTERVAL, || debian::package_manager().is_none());
+        wait_until(limit, LOCK_POLL_INTERVAL, || debian::dpkg_lock_holder().is_none());
     }
 }
 
-fn was_locked_out(finished: &Finished) -> bool {
+fn was_locked_out(finished: &JobResult) -> bool {
     finished.exit != Exit::Code(0) && LOCK_MESSAGES.iter().any(|message| finished.output.contains(message))
 }

@@ -12,7 +12,7 @@ use model::system::{guard::ActionResult, trial::Trial};
 
 use super::{
     failed_units::{self, IGNORE_ADVICE},
-    job::{Exit, Finished, Job},
+    job::{Exit, Job, JobResult},
     log,
     tools::Tools,
 };
@@ -27,12 +27,17 @@ const BUSY_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const SCRIPT_FAILURE: &str = "the activation script failed";
 
 /// Activates a system without changing the boot loader.
-pub(super) fn test(tools: &Tools, trial: &Trial, system: &str, retries: bool) -> io::Result<ActionResult> {
+pub(super) fn test(
+    tools: &Tools,
+    trial: &Trial,
+    system: &str,
+    retries_if_busy: bool,
+) -> io::Result<ActionResult> {
     let failed_before = failed_units::before_switch(tools, trial)?;
-    let finished = run(tools, trial, system, "test", retries)?;
+    let finished = run(tools, trial, system, "test", retries_if_busy)?;
     let is_unrelated =
         |unit: &str| failed_before.contains(unit) || failed_units::is_ignored(tools, trial, unit);
-    Ok(judge(&finished, is_unrelated))
+    Ok(classify_exit(&finished, is_unrelated))
 }
 
 /// Rewrites the boot loader's entries, with this system as the default.
@@ -45,16 +50,22 @@ pub(super) fn boot(tools: &Tools, trial: &Trial, system: &str) -> io::Result<Act
     })
 }
 
-fn run(tools: &Tools, trial: &Trial, system: &str, verb: &str, retries: bool) -> io::Result<Finished> {
+fn run(
+    tools: &Tools,
+    trial: &Trial,
+    system: &str,
+    verb: &str,
+    retries_if_busy: bool,
+) -> io::Result<JobResult> {
     let program = Path::new(system).join("bin/switch-to-configuration");
-    // An earlier system's pre-switch checks must block neither the way back nor its boot entry.
-    let is_old = trial.plan.is_return || trial.plan.old.as_deref() == Some(system);
+    // An earlier system's pre-switch checks must block neither the rollback nor its boot entry.
+    let is_old = trial.plan.has_run_before || trial.plan.old.as_deref() == Some(system);
     let options: &[&str] = if is_old { &["--setenv=NIXOS_NO_CHECK=1"] } else { &[] };
     let job = Job { program: &program, arguments: &[verb], options, limit: trial.plan.limits.activate };
     let started = Instant::now();
     loop {
         let finished = job.run(tools)?;
-        if !is_busy(&finished) || !retries || job.limit <= started.elapsed() {
+        if !is_busy(&finished) || !retries_if_busy || job.limit <= started.elapsed() {
             return Ok(finished);
         }
         thread::sleep(BUSY_RETRY_INTERVAL);
@@ -63,11 +74,11 @@ fn run(tools: &Tools, trial: &Trial, system: &str, verb: &str, retries: bool) ->
 
 /// Whether the switch failed because its lock was held. The exit code alone is ambiguous: any fatal error exits with
 /// the last `errno`, even after activation has begun.
-fn is_busy(finished: &Finished) -> bool {
+fn is_busy(finished: &JobResult) -> bool {
     finished.exit == Exit::Code(BUSY) && !finished.output.contains("activating the configuration")
 }
 
-fn judge(finished: &Finished, is_unrelated: impl Fn(&str) -> bool) -> ActionResult {
+fn classify_exit(finished: &JobResult, is_unrelated: impl Fn(&str) -> bool) -> ActionResult {
     let failed = |cause: &str| {
         let mut fault = finished.failure("`switch-to-configuration test`");
         if !cause.is_empty() {
@@ -86,8 +97,9 @@ fn judge(finished: &Finished, is_unrelated: impl Fn(&str) -> bool) -> ActionResu
             failed(SCRIPT_FAILURE)
         }
         Exit::Code(UNITS_FAILED) => {
-            let named: BTreeSet<&str> = finished.output.lines().flat_map(reported_units).collect();
-            let (ignored, units): (Vec<_>, Vec<_>) = named.into_iter().partition(|unit| is_unrelated(unit));
+            let reported: BTreeSet<&str> = finished.output.lines().flat_map(reported_units).collect();
+            let (ignored, units): (Vec<_>, Vec<_>) =
+                reported.into_iter().partition(|unit| is_unrelated(unit));
             if !units.is_empty() {
                 return failed(&format!("{} failed; {IGNORE_ADVICE}", units.join(", ")));
             }
@@ -122,8 +134,9 @@ mod tests {
     use super::*;
 
     fn verdict(code: i32, output: &str) -> String {
-        match judge(&Finished { exit: Exit::Code(code), output: output.into() }, |unit| unit == "old.service")
-        {
+        match classify_exit(&JobResult { exit: Exit::Code(code), output: output.into() }, |unit| {
+            unit == "old.service"
+        }) {
             ActionResult::Failed(fault) => fault
                 .reason
                 .replace("`switch-to-configuration test` failed with exit code ", "")

@@ -61,11 +61,13 @@ impl Tools {
     pub(super) fn run_within(&self, limit: Duration, name: &str, arguments: &[&str]) -> io::Result<String> {
         let program = self.0.iter().map(|dir| dir.join(name)).find(|path| path.is_file());
         let program = program.ok_or_else(|| io::Error::other(format!("{name} is not installed")))?;
-        let (stdout, stderr) = (memory_file()?, memory_file()?);
+        let stdout = memory_file()?;
+        let stderr = memory_file()?;
         let mut command = Command::new(&program);
         command.args(arguments).stdin(Stdio::null()).stdout(stdout.try_clone()?).stderr(stderr.try_clone()?);
         let mut child = command.spawn().map_err(cannot("run", &program))?;
-        let (started, line) = (Instant::now(), format!("`{name} {}`", arguments.join(" ")));
+        let started = Instant::now();
+        let line = format!("`{name} {}`", arguments.join(" "));
         while started.elapsed() < limit {
             match child.try_wait()? {
                 Some(status) if status.success() => return content(stdout),

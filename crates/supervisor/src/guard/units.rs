@@ -34,7 +34,8 @@ const SERVICE_PROPERTIES: [&str; 5] = [
     "OOMScoreAdjust=-1000",
     "SyslogIdentifier=deployinator-guard",
 ];
-/// Uses the start limit instead of `FailureAction`, which systemd 252 triggers on the first failure despite `Restart`.
+/// Reboots the host if the guard keeps crashing. Uses the start limit instead of `FailureAction`, which systemd 252
+/// triggers on the first failure despite `Restart`.
 const START_LIMIT: [&str; 4] =
     ["RestartSec=200ms", "StartLimitIntervalSec=10", "StartLimitBurst=5", "StartLimitAction=reboot"];
 
@@ -66,9 +67,10 @@ pub fn check_host() -> Result<(), String> {
 pub fn create_trial(dir: &Path, trial: &Trial, kind: Kind, program: &Path) -> io::Result<()> {
     fs::create_dir_all(dir).and_then(|()| atomicfile::sync_parent(dir)).map_err(cannot("create", dir))?;
     Tools::new(None).remove_units("deployinator-guard*.service")?;
-    let (lock, started) = (files::open_lock(dir)?, Instant::now());
+    let lock = files::open_lock(dir)?;
+    let started = Instant::now();
     while let Err(error) = lock.try_lock() {
-        if LOCK_TIMEOUT < started.elapsed() {
+        if started.elapsed() > LOCK_TIMEOUT {
             return Err(cannot("stop the guard that runs outside systemd in", dir)(error.into()));
         }
         thread::sleep(POLL_INTERVAL);
@@ -90,11 +92,13 @@ pub fn create_trial(dir: &Path, trial: &Trial, kind: Kind, program: &Path) -> io
 /// # Errors
 /// systemd does not start the unit.
 pub fn start(dir: &Path) -> io::Result<()> {
-    let (tools, dir) = (Tools::new(None), absolute(dir)?);
+    let tools = Tools::new(None);
+    let dir = absolute(dir)?;
     if matches!(tools.show(GUARD_UNIT, "ActiveState")?.get("ActiveState"), "active" | "activating") {
         return Ok(());
     }
-    let (program, dir) = (format!("{dir}/{PROGRAM}"), dir.replace('$', "$$"));
+    let program = format!("{dir}/{PROGRAM}");
+    let dir = dir.replace('$', "$$");
     let properties = UNIT_PROPERTIES.into_iter().chain(SERVICE_PROPERTIES).chain(START_LIMIT);
     check_runnable(&program)?;
     let mut arguments = vec!["--quiet", "--collect", "--unit", GUARD_UNIT];
@@ -125,7 +129,8 @@ pub(super) fn agent_log(trial: &Trial) -> io::Result<String> {
 
 /// Removes the guard's program, and the resume unit if it was written for this directory.
 pub(super) fn uninstall(dir: &Path) -> io::Result<()> {
-    let (unit, header) = (Path::new(UNIT_DIR).join(RESUME_UNIT), header(&absolute(dir)?));
+    let unit = Path::new(UNIT_DIR).join(RESUME_UNIT);
+    let header = header(&absolute(dir)?);
     if fs::read_to_string(&unit).is_ok_and(|text| text.starts_with(&header)) {
         for target in RESUME_TARGETS {
             files::remove(&wants(target).join(RESUME_UNIT))?;

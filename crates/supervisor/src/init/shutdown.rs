@@ -77,7 +77,7 @@ fn stop_service(all: &[Stat], keeper: u32, dir: &Path) -> Option<Vec<Stat>> {
     if service.kill_mode == KillMode::Mixed {
         members.retain(|member| member.pid == identity.pid);
     }
-    signal_each(&members, signal_number(launch.manner.stop_signal));
+    signal_each(&members, signal_number(launch.options.stop_signal));
     Some(members)
 }
 
@@ -94,11 +94,11 @@ fn have_exited(targets: &[Stat]) -> bool {
     !targets.iter().any(|target| processes::is_alive(target.identity()).unwrap_or(false))
 }
 
-fn wait_until(what: &str, timeout: Duration, mut has_stopped: impl FnMut() -> bool) -> bool {
+fn wait_until(subject: &str, timeout: Duration, mut has_stopped: impl FnMut() -> bool) -> bool {
     let deadline = Instant::now() + timeout;
     while !has_stopped() {
         if deadline <= Instant::now() {
-            log(format_args!("{what} did not stop within {timeout:?}"));
+            log(format_args!("{subject} did not stop within {timeout:?}"));
             return false;
         }
         std::thread::sleep(POLL_INTERVAL);

@@ -56,11 +56,11 @@ async fn event_loop(dir: &Path) -> io::Result<()> {
     let mut record = run.load()?;
     record.keeper = processes::identify(std::process::id())?;
     run.save(&record)?;
-    let group = request.launch.manner.cgroup.as_ref().map(|base| Group::named(base, dir, "run"));
+    let group = request.launch.options.cgroup.as_ref().map(|base| Group::named(base, dir, "run"));
     match start(&request, group.as_ref()) {
         Ok(process) => {
             record.process = Some(process);
-            // The agent could neither find nor stop a command that is not recorded.
+            // If the record cannot be saved, kill the command at once, because the agent could neither find nor stop it.
             if run.save(&record).is_ok() {
                 events.supervise(&run, &request, process, &mut record).await;
             }
@@ -192,11 +192,11 @@ fn reap(command: Identity) -> Option<Exit> {
 }
 
 /// Signals the command and its descendants. Returns whether any may be left.
-fn signal_all(launch: &Launch, identity: Identity, what: Signal) -> bool {
+fn signal_all(launch: &Launch, identity: Identity, signo: Signal) -> bool {
     let Ok(candidates) = processes::descendants() else { return true };
     let leader = GroupLeader { identity, environment: &launch.environment };
     let members = processes::members(&candidates, leader, None, std::process::id());
-    processes::signal_all(&members, identity, what).is_err() || !members.is_empty()
+    processes::signal_all(&members, identity, signo).is_err() || !members.is_empty()
 }
 
 /// Kills leftover processes, which would keep the output open and use a release that is no longer pinned.

@@ -56,14 +56,17 @@ pub(super) fn start(
     group: Option<&Group>,
     streams: Streams,
 ) -> Result<Identity, Reply> {
-    let (attempted, limits) = (format!("start {}", launch.program.display()), &launch.manner.limits);
-    let extra = if launch.manner.container.is_some() { container::START_PROCESSES } else { 0 };
-    let at_start = Limits { processes: limits.processes.map(|max| max + extra), ..*limits };
+    let attempted = format!("start {}", launch.program.display());
+    let limits = &launch.options.limits;
+    let extra = if launch.options.container.is_some() { container::START_PROCESSES } else { 0 };
+    let startup_limits = Limits { processes: limits.processes.map(|max| max + extra), ..*limits };
     let limits_guard = LimitsGuard::apply(limits).map_err(|e| Reply::fault(&attempted, &e))?;
-    let cgroup_guard =
-        group.map(|group| enter(group, &at_start)).transpose().map_err(|e| Reply::fault(&attempted, &e))?;
+    let cgroup_guard = group
+        .map(|group| enter(group, &startup_limits))
+        .transpose()
+        .map_err(|e| Reply::fault(&attempted, &e))?;
     let cgroup_limits_pids = group.is_some_and(Group::limits_pids);
-    let spawned = match &launch.manner.container {
+    let spawned = match &launch.options.container {
         Some(container) => {
             let processes = limits.processes.filter(|_| !cgroup_limits_pids);
             spawn_container(launch, container, processes, environment, streams)
@@ -72,11 +75,11 @@ pub(super) fn start(
     };
     drop((cgroup_guard, limits_guard));
     let spawned = spawned.map(|(pid, starting)| starting.map_or(Ok(()), Starting::wait).map(|()| pid));
-    // A container's reaper does not count.
-    let reapers = u64::from(launch.manner.container.as_ref().is_some_and(|it| it.scratch.is_none()));
-    let after_start = Limits { processes: limits.processes.map(|max| max + reapers), ..*limits };
+    // Allow one more process for a container's reaper, so that it does not count against the program's limit.
+    let reapers = u64::from(launch.options.container.as_ref().is_some_and(|it| it.scratch.is_none()));
+    let final_limits = Limits { processes: limits.processes.map(|max| max + reapers), ..*limits };
     if let Some(group) = group.filter(|_| cgroup_limits_pids)
-        && let Err(error) = group.limit(&after_start)
+        && let Err(error) = group.limit(&final_limits)
     {
         tracing::warn!(%error, "failed to restore the cgroup's limits after the supervisor left it");
     }
@@ -85,7 +88,7 @@ pub(super) fn start(
         pid.map_err(|problem| Reply::Fault { permanent: true, attempted: attempted.clone(), problem })?;
     // runc limits the processes of a container.
     if let Err(error) =
-        limits::apply_to_child(limits, pid, cgroup_limits_pids || launch.manner.container.is_some())
+        limits::apply_to_child(limits, pid, cgroup_limits_pids || launch.options.container.is_some())
     {
         // The process may have exited already; the event loop will reap it.
         tracing::warn!(%error, pid, "failed to apply limits to a process");
@@ -101,13 +104,13 @@ pub(super) fn start(
 
 /// Deletes the writable root of a container whose init was killed. A thread does so, because it may be large.
 pub(super) fn remove_root(launch: &Launch) -> Option<JoinHandle<()>> {
-    let dir = launch.manner.container.as_ref()?.scratch.clone()?;
+    let dir = launch.options.container.as_ref()?.scratch.clone()?;
     let remove = move || {
         if let Err(error) = container::remove_unused_roots(&dir) {
             tracing::warn!(%error, "failed to delete a container's files");
         }
     };
-    // Without a thread, the agent or the next start deletes it.
+    // If the thread cannot be spawned, the agent or the next start deletes the root.
     thread::Builder::new().spawn(remove).ok()
 }
 
@@ -120,36 +123,39 @@ fn enter(group: &Group, limits: &Limits) -> Result<EnterGuard, CgroupError> {
 /// Checks the host's prerequisites for a start, so that a host problem is not blamed on the release. Returns the
 /// program's environment.
 pub(super) fn prepare(launch: &Launch) -> Result<BTreeMap<String, String>, String> {
-    if let Some(account) = &launch.manner.account {
+    if let Some(account) = &launch.options.account {
         account::check_can_run_as(account).map_err(|e| Chain(&e).to_string())?;
-        // The wrapper shell that passes the socket would just exit, which looks like a bad release.
-        if let Some(barrier) = launch.manner.socket.and_then(|_| account::barrier(account, &launch.program)) {
+        // With socket activation, a wrapper shell starts the program. Check access now: without permission that shell
+        // would just exit, which looks like a bad release.
+        if let Some(barrier) =
+            launch.options.socket.and_then(|_| account::access_problem(account, &launch.program))
+        {
             return Err(barrier);
         }
     }
-    if let Some(obstacle) = limits::obstacle(&launch.manner.limits, launch.manner.account.as_ref()) {
+    if let Some(obstacle) = limits::obstacle(&launch.options.limits, launch.options.account.as_ref()) {
         return Err(obstacle);
     }
-    if launch.manner.container.is_none() && !launch.working_directory.is_dir() {
+    if launch.options.container.is_none() && !launch.working_directory.is_dir() {
         return Err(format!("working directory {} is not there", launch.working_directory.display()));
     }
     let mut environment = launch.environment.clone();
-    let read = environment::read(&launch.manner.environment_files);
-    environment.extend(read.map_err(|e| Chain(&e).to_string())?);
+    let from_files = environment::read(&launch.options.environment_files);
+    environment.extend(from_files.map_err(|e| Chain(&e).to_string())?);
     Ok(environment)
 }
 
 /// Classifies a spawn error. An account's lack of permission is a fault of the host, not of the release.
 fn spawn_error(launch: &Launch, attempted: &str, source: &io::Error) -> Reply {
     let denied = source.kind() == io::ErrorKind::PermissionDenied;
-    if let Some(account) = launch.manner.account.as_ref().filter(|_| denied)
+    if let Some(account) = launch.options.account.as_ref().filter(|_| denied)
         && let Some(problem) = [&launch.working_directory, &launch.program]
             .into_iter()
-            .find_map(|path| account::barrier(account, path))
+            .find_map(|path| account::access_problem(account, path))
     {
         return Reply::Fault { permanent: true, attempted: attempted.to_owned(), problem };
     }
-    if is_resource_exhausted(source) || launch.manner.container.is_some() {
+    if is_resource_exhausted(source) || launch.options.container.is_some() {
         // Exhausted resources, an oversized environment and a failure to start init count as faults of the host, not of the release.
         let permanent = source.kind() == io::ErrorKind::ArgumentListTooLong;
         return Reply::Fault { permanent, attempted: attempted.to_owned(), problem: source.to_string() };
@@ -170,7 +176,7 @@ fn is_resource_exhausted(source: &io::Error) -> bool {
 
 /// Spawns the program in a new process group and returns its pid. On error, the program has not run.
 fn spawn(launch: &Launch, environment: &BTreeMap<String, String>, streams: Streams) -> io::Result<u32> {
-    let account = launch.manner.account.as_ref().filter(|account| !account::is_own(account));
+    let account = launch.options.account.as_ref().filter(|account| !account::is_own(account));
     let argv = argv(launch, &streams);
     let mut command = Command::new(&argv[0]);
     if let Some(account) = account {
@@ -197,9 +203,9 @@ fn spawn_container(
     let has_terminal = matches!(&streams.input, Input::Stream(input) if input.is_terminal());
     let mode = if has_terminal { container::Mode::Terminal } else { container::Mode::Streams };
     let spec = Spec {
-        stop_signal: launch.manner.stop_signal,
-        forwards_signals: launch.manner.kill_mode == KillMode::Mixed,
-        limits: Limits { processes, ..launch.manner.limits },
+        stop_signal: launch.options.stop_signal,
+        forwards_signals: launch.options.kill_mode == KillMode::Mixed,
+        limits: Limits { processes, ..launch.options.limits },
         ..Spec::new(container.clone(), launch.working_directory.clone(), mode)
     };
     let mut command = container::command();
@@ -210,13 +216,13 @@ fn spawn_container(
     let owner = (container.first_id + container.uid, container.first_id + container.gid);
     connect(&mut command, streams, Some(owner))?;
     let (pid, starting) = container::start(&mut command)?;
-    // runc must not use a terminal before the keeper has handed it over.
+    // With a terminal, do not wait for the start: runc cannot use the terminal until the caller has handed it over.
     Ok((pid, (!has_terminal).then_some(starting)))
 }
 
 fn argv(launch: &Launch, streams: &Streams) -> Vec<OsString> {
     let wrapper = if matches!(streams.input, Input::Socket(_)) { &held_socket::WRAPPER[..] } else { &[] };
-    let arguments = launch.manner.arguments.iter().map(OsString::from);
+    let arguments = launch.options.arguments.iter().map(OsString::from);
     wrapper.iter().map(OsString::from).chain([launch.program.clone().into()]).chain(arguments).collect()
 }
 
@@ -227,7 +233,7 @@ fn with_notify(environment: &BTreeMap<String, String>, streams: &Streams) -> BTr
 
 /// Sets the standard streams and a new process group. `owner` is the program's user and group, unless they are ours.
 fn connect(command: &mut Command, streams: Streams, owner: Option<(u32, u32)>) -> io::Result<()> {
-    // A program may reopen its standard streams by their names in /dev.
+    // Make the program's user the owner of each stream, so that it can reopen `/dev/stdout` and the like.
     let hand_over = |stream: OwnedFd| {
         owner.map_or(Ok(()), |(uid, gid)| fchown(&stream, Some(uid), Some(gid))).map(|()| Stdio::from(stream))
     };

@@ -29,7 +29,7 @@ pub(super) struct HeldSocket {
 impl HeldSocket {
     /// Duplicates the socket at `address` for a new process, binding it if needed. Closes a socket at any other address.
     pub(super) fn fd_for_child(&mut self, address: Option<SocketAddr>) -> io::Result<Option<OwnedFd>> {
-        self.listener.take_if(|(held, _)| Some(*held) != address);
+        self.listener.take_if(|(bound_address, _)| Some(*bound_address) != address);
         let Some(address) = address else { return Ok(None) };
         let copy = self.copy(address);
         copy.map(Some).map_err(|error| io::Error::new(error.kind(), format!("listen on {address}: {error}")))
@@ -37,7 +37,7 @@ impl HeldSocket {
 
     fn copy(&mut self, address: SocketAddr) -> io::Result<OwnedFd> {
         let (_, listener) = match &mut self.listener {
-            Some(held) => held,
+            Some(bound) => bound,
             none => none.insert((address, TcpListener::bind(address)?)),
         };
         // Duplicates share these settings, so the previous process may have changed them.

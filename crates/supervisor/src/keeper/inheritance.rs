@@ -39,8 +39,8 @@ pub(super) fn detach() -> io::Result<()> {
 /// Resets the OOM score, nice value and CPU affinity: a service that inherited OOM immunity could harm the host.
 /// Raising a priority needs privileges, so an unprivileged keeper keeps a lowered one.
 fn reset_priorities() {
-    let warn = |what: &str, error: &dyn std::fmt::Display| {
-        tracing::warn!(%error, "services and migrations will inherit the agent's {what}");
+    let warn = |setting: &str, error: &dyn std::fmt::Display| {
+        tracing::warn!(%error, "services and migrations will inherit the agent's {setting}");
     };
     if let Err(error) = fs::write("/proc/self/oom_score_adj", "0") {
         warn("OOM score", &error);

@@ -15,14 +15,14 @@ use crate::{
 };
 
 impl Keeper {
-    /// Starts the current run of `writer`. The run is first persisted as [`Stage::Begun`]; only a service with `keep`
-    /// starts if that write fails. On error, the caller must restore the record and publish it.
+    /// Starts the current run of `writer`. The run is first persisted as [`Stage::Spawning`]; if that write fails, only
+    /// a service with `auto_restart` starts. On error, the caller must restore the record and publish it.
     pub(super) fn start_run(&mut self, writer: Writer) -> Result<Identity, Reply> {
         let Some(mut launch) = self.run(writer).map(|run: &Run| run.launch.clone()) else {
             return Err(Reply::fault("start a program", &io::Error::other("no run was recorded")));
         };
-        // The record keeps it outside the launch, and a container's init needs it.
-        launch.manner.kill_mode = self.kill_mode(writer);
+        // The record stores the kill mode outside the launch, but a container's init needs it.
+        launch.options.kill_mode = self.kill_mode(writer);
         let attempted = format!("start {}", launch.program.display());
         let environment = exec::prepare(&launch).map_err(|problem| Reply::Fault {
             permanent: true,
@@ -31,23 +31,24 @@ impl Keeper {
         })?;
         let socket = match writer {
             Writer::Service => {
-                self.socket.fd_for_child(launch.manner.socket).map_err(|e| Reply::fault(&attempted, &e))?
+                self.socket.fd_for_child(launch.options.socket).map_err(|e| Reply::fault(&attempted, &e))?
             }
             Writer::Migration => None,
         };
         self.record.attempts += 1;
         if writer == Writer::Service {
-            let said = self.prepare_notify(&launch.manner);
-            let said = said.map_err(|e| Reply::fault(format!("{attempted}: listen to it"), &e))?;
+            let notify_state = self.prepare_notify(&launch.options);
+            let notify_state =
+                notify_state.map_err(|e| Reply::fault(format!("{attempted}: listen to it"), &e))?;
             if let Some(service) = &mut self.record.service {
-                service.said = said;
+                service.notify = notify_state;
             }
         }
-        let stage = begun().map_err(|e| Reply::fault(&attempted, &e))?;
+        let stage = pre_exec_stage().map_err(|e| Reply::fault(&attempted, &e))?;
         self.set_stage(writer, stage);
-        // A service with `keep` has served before, so start it even if the write fails. The write is retried later.
-        let may_go_unrecorded =
-            writer == Writer::Service && self.record.service.as_ref().is_some_and(|service| service.keep);
+        // A service with `auto_restart` has served before, so start it even if the write fails. The write is retried.
+        let may_go_unrecorded = writer == Writer::Service
+            && self.record.service.as_ref().is_some_and(|service| service.auto_restart);
         self.save()
             .or_else(|e| if may_go_unrecorded { Ok(()) } else { Err(Reply::fault(&attempted, &e)) })?;
         let is_task = |name: &str| match launch.environment.get("DEPLOYINATOR_TASK") {
@@ -80,13 +81,13 @@ impl Keeper {
         self.slot_mut(writer).set_running(identity, None);
         self.slot_mut(writer).environment = Some(environment);
         self.set_stage(writer, Stage::Running(identity));
-        self.logs_due = std::time::Instant::now();
+        self.next_log_poll_at = std::time::Instant::now();
         Ok(identity)
     }
 }
 
 /// The marker that lets the next keeper determine whether the exec happened.
-fn begun() -> io::Result<Stage> {
+fn pre_exec_stage() -> io::Result<Stage> {
     let session = rustix::process::getsid(None)?.as_raw_nonzero().get().cast_unsigned();
-    Ok(Stage::Begun { session, ticks: processes::ticks() })
+    Ok(Stage::Spawning { session, ticks: processes::ticks() })
 }

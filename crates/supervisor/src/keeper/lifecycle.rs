@@ -24,7 +24,7 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 const SAVE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// An idle keeper exits after this long. The next one resumes from the record.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-const BOTH: [Writer; 2] = [Writer::Service, Writer::Migration];
+const WRITERS: [Writer; 2] = [Writer::Service, Writer::Migration];
 
 impl Keeper {
     pub(super) async fn handle(&mut self, event: Event) {
@@ -53,10 +53,11 @@ impl Keeper {
                 let slot = self.slot(*writer);
                 slot.alive && slot.owned && slot.identity.is_some_and(|identity| identity.pid == pid)
             };
-            if let Some(writer) = BOTH.into_iter().find(is_main) {
-                let is_container = self.run(writer).is_some_and(|run| run.launch.manner.container.is_some());
+            if let Some(writer) = WRITERS.into_iter().find(is_main) {
+                let is_container = self.run(writer).is_some_and(|run| run.launch.options.container.is_some());
                 let exit = match exit(status) {
-                    // A container's init cannot end by the signal that ended its program.
+                    // A container's init cannot re-raise the signal that killed its program, so it exits with 128 +
+                    // signal.
                     Exit::Code(code @ 129..=159) if is_container => Exit::Signal(code - 128),
                     exit => exit,
                 };
@@ -86,13 +87,12 @@ impl Keeper {
             self.finish_stop(writer);
             return;
         }
-        let left = self.members(writer).map_or(0, |members| members.len());
+        let leftovers = self.members(writer).map_or(0, |members| members.len());
         if let Err(error) = self.signal(writer, Signal::KILL) {
             tracing::warn!(%error, "failed to kill leftover processes");
         }
-        let killed =
-            self.cgroup(writer).and_then(|group| oom_note(group.oom_kills(), group.hit_memory_limit()));
-        let notes: Vec<String> = killed.into_iter().chain(leftover_note(&exit, left)).collect();
+        let oom = self.cgroup(writer).and_then(|group| oom_note(group.oom_kills(), group.hit_memory_limit()));
+        let notes: Vec<String> = oom.into_iter().chain(leftover_note(&exit, leftovers)).collect();
         let note = Some(notes.join("; ")).filter(|note| !note.is_empty());
         if writer == Writer::Service
             && let Some(service) = &mut self.record.service
@@ -108,7 +108,9 @@ impl Keeper {
             tracing::warn!(%error, "failed to clean up leftover processes");
         }
         self.poll_logs();
-        if writer == Writer::Service && self.record.service.as_ref().is_some_and(|service| service.keep) {
+        if writer == Writer::Service
+            && self.record.service.as_ref().is_some_and(|service| service.auto_restart)
+        {
             self.service.schedule_restart(Instant::now());
         }
         self.publish();
@@ -134,24 +136,25 @@ impl Keeper {
     fn finish_stop(&mut self, writer: Writer) {
         let slot = self.slot(writer);
         let Some(stopping) = &slot.stopping else { return };
-        let (alive, overdue) = (slot.alive, Instant::now() >= stopping.deadline);
+        let alive = slot.alive;
+        let overdue = Instant::now() >= stopping.deadline;
         if alive && !overdue {
             return;
         }
-        let left = if overdue {
+        let has_leftovers = if overdue {
             self.signal(writer, Signal::KILL)
         } else {
             self.members(writer).map(|members| !members.is_empty())
         };
-        match left {
-            Ok(false) if !alive => self.stopped(writer),
+        match has_leftovers {
+            Ok(false) if !alive => self.on_stopped(writer),
             Ok(_) => (),
             Err(error) => tracing::warn!(%error, "failed to check for leftover processes"),
         }
     }
 
     /// Records a completed stop, and replies to the waiting clients.
-    fn stopped(&mut self, writer: Writer) {
+    fn on_stopped(&mut self, writer: Writer) {
         let Some(stopping) = self.slot_mut(writer).stopping.take() else { return };
         if let Some(group) = self.cgroup(writer) {
             group.remove();
@@ -167,7 +170,7 @@ impl Keeper {
         self.publish();
         for reply in stopping.waiting {
             // A client that has disconnected will retry.
-            let _ = reply.send(self.observed());
+            let _ = reply.send(self.observation_reply());
         }
     }
 
@@ -178,8 +181,8 @@ impl Keeper {
         let Stage::Ended(exit) = service.run.stage.clone() else { return };
         service.restarts += 1;
         let cleared = self.kill_remaining(Writer::Service).await;
-        let begun = cleared.map_err(|e| Reply::fault("clear what an earlier process left", &e));
-        if let Err(refusal) = begun.and_then(|()| self.start_run(Writer::Service)) {
+        let cleanup = cleared.map_err(|e| Reply::fault("clear what an earlier process left", &e));
+        if let Err(refusal) = cleanup.and_then(|()| self.start_run(Writer::Service)) {
             tracing::warn!(?refusal, "failed to restart the service");
             if let Some(service) = &mut self.record.service {
                 service.note = Some(format!("it could not be started again: {}", refusal.message()));
@@ -200,11 +203,11 @@ impl Keeper {
         }
         for slot in [&self.service, &self.migration] {
             if slot.alive {
-                due = due.min(self.logs_due).min(self.times_due.unwrap_or(due));
+                due = due.min(self.next_log_poll_at).min(self.next_timestamp_at.unwrap_or(due));
             }
             if let Some(stopping) = &slot.stopping {
-                let waits = slot.alive && now < stopping.deadline;
-                due = due.min(if waits { stopping.deadline } else { now + STOP_POLL_INTERVAL });
+                let in_grace_period = slot.alive && now < stopping.deadline;
+                due = due.min(if in_grace_period { stopping.deadline } else { now + STOP_POLL_INTERVAL });
             }
             due = slot.restart_at.map_or(due, |at| due.min(at));
         }
@@ -217,14 +220,14 @@ impl Keeper {
     /// Handles all expired timers.
     pub(super) async fn tick(&mut self) {
         let now = Instant::now();
-        BOTH.into_iter().for_each(|writer| self.finish_stop(writer));
+        WRITERS.into_iter().for_each(|writer| self.finish_stop(writer));
         if self.service.restart_at.is_some_and(|at| at <= now) {
             self.restart().await;
         }
-        if self.logs_due <= now {
+        if self.next_log_poll_at <= now {
             self.poll_logs();
-        } else if self.times_due.is_some_and(|at| at <= now) {
-            self.record_times();
+        } else if self.next_timestamp_at.is_some_and(|at| at <= now) {
+            self.record_timestamps();
         }
         if self.rebind_at.is_some_and(|at| at <= now) {
             self.rebind_notify();
@@ -267,26 +270,26 @@ impl Keeper {
 }
 
 /// Describes OOM kills, caused by either the service's limit or the host's memory.
-fn oom_note(processes: u64, by_its_limit: bool) -> Option<String> {
-    let why = if by_its_limit { "it had reached limits.memory_bytes" } else { "the host was out of memory" };
+fn oom_note(processes: u64, hit_limit: bool) -> Option<String> {
+    let why = if hit_limit { "it had reached limits.memory_bytes" } else { "the host was out of memory" };
     match processes {
         0 => None,
         1 => Some(format!("the kernel killed one of its processes because {why}")),
-        more => Some(format!("the kernel killed {more} of its processes because {why}")),
+        count => Some(format!("the kernel killed {count} of its processes because {why}")),
     }
 }
 
 /// Describes the processes that remained after the main process exited.
-fn leftover_note(exit: &Exit, left: usize) -> Option<String> {
-    let processes = match left {
+fn leftover_note(exit: &Exit, leftovers: usize) -> Option<String> {
+    let processes = match leftovers {
         0 => return None,
         1 => "1 process".to_owned(),
-        more => format!("{more} processes"),
+        count => format!("{count} processes"),
     };
     // Exit code 0 with leftover processes suggests that the program tried to daemonize.
     let advice = match exit {
         Exit::Code(0) => ": bin/serve must stay in the foreground",
-        _ if left == 1 => ", which was killed",
+        _ if leftovers == 1 => ", which was killed",
         _ => ", which were killed",
     };
     Some(format!("it left {processes} behind{advice}"))

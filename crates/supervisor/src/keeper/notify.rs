@@ -36,7 +36,7 @@ use tokio::{
 };
 
 use super::state::Event;
-use crate::{account::barrier, socket::PATH_LIMIT_BYTES};
+use crate::{account::access_problem, socket::PATH_LIMIT_BYTES};
 
 /// The directory for notify sockets, inside the agent's state directory.
 pub const FOLDER: &str = "notify";
@@ -134,8 +134,8 @@ pub(super) fn clear(name: &str) {
 /// Returns a socket path, if `account` can enter the notify directory and the path is short enough.
 fn path(dir: &Path, account: Option<&Account>, id: &str) -> Option<String> {
     // A service may itself be called `notify`; other accounts cannot enter its directory.
-    let may_enter = |folder: &Path| account.is_none_or(|account| barrier(account, folder).is_none());
-    let mut folders = dir.ancestors().skip(1).map(|above| above.join(FOLDER));
+    let may_enter = |folder: &Path| account.is_none_or(|account| access_problem(account, folder).is_none());
+    let mut folders = dir.ancestors().skip(1).map(|ancestor| ancestor.join(FOLDER));
     let folder = folders.find(|folder| is_ours(folder) && may_enter(folder))?;
     let path = folder.join(id).into_os_string().into_string().ok()?;
     (path.len() <= PATH_LIMIT_BYTES).then_some(path)
@@ -143,9 +143,9 @@ fn path(dir: &Path, account: Option<&Account>, id: &str) -> Option<String> {
 
 /// Whether only the current user can write to the directory.
 fn is_ours(folder: &Path) -> bool {
-    let own = rustix::process::geteuid().as_raw();
+    let euid = rustix::process::geteuid().as_raw();
     fs::symlink_metadata(folder)
-        .is_ok_and(|metadata| metadata.is_dir() && metadata.uid() == own && metadata.mode() & 0o022 == 0)
+        .is_ok_and(|metadata| metadata.is_dir() && metadata.uid() == euid && metadata.mode() & 0o022 == 0)
 }
 
 /// An abstract socket name for the keeper in `dir`.
@@ -254,8 +254,9 @@ mod tests {
     #[test]
     fn socket_names_are_unique_and_short_enough() {
         let long = format!("/state/services/{}", "w".repeat(300));
-        let of = |dir: &str| name(Path::new(dir), &random_id().unwrap());
-        let all: std::collections::BTreeSet<String> = ["/a/web", "/a/web", "/b/web", &long].map(of).into();
+        let name_for = |dir: &str| name(Path::new(dir), &random_id().unwrap());
+        let all: std::collections::BTreeSet<String> =
+            ["/a/web", "/a/web", "/b/web", &long].map(name_for).into();
         assert_eq!(all.len(), 4, "{all:?}");
         assert!(all.iter().all(|name| SocketAddr::from_abstract_name(name).is_ok()), "{all:?}");
     }
@@ -272,16 +273,16 @@ mod tests {
         let other = Account { user: "www".to_owned(), uid: 3_999_999_999, gid: 3_999_999_999 };
         let expected = folder.join("drawn").into_os_string().into_string().unwrap();
         assert_eq!(path(&dir, Some(&other), "drawn"), Some(expected.clone()));
-        let namesake = root.path().join("services").join(FOLDER);
-        fs::create_dir_all(&namesake).unwrap();
+        let service_dir = root.path().join("services").join(FOLDER);
+        fs::create_dir_all(&service_dir).unwrap();
         mode(&root.path().join("services"), 0o711);
-        mode(&namesake, 0o700);
+        mode(&service_dir, 0o700);
         assert_eq!(
             path(&dir, Some(&other), "drawn"),
             Some(expected.clone()),
             "a service folder of the same name is ignored"
         );
-        fs::remove_dir(&namesake).unwrap();
+        fs::remove_dir(&service_dir).unwrap();
         mode(root.path(), 0o700);
         assert_eq!(path(&dir, Some(&other), "drawn"), None);
         assert_eq!(path(&dir, None, "drawn"), Some(expected));

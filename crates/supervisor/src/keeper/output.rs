@@ -41,13 +41,13 @@ const KEEPER_LOG_LIMIT_BYTES: u64 = 256 << 10;
 
 /// Adapts the poll interval to the growth rate of the logs.
 #[derive(Debug)]
-pub(super) struct Growth {
+pub(super) struct PollSchedule {
     bytes: u64,
     polled_at: Instant,
     interval: Duration,
 }
 
-impl Growth {
+impl PollSchedule {
     pub(super) fn new(now: Instant) -> Self {
         Self { bytes: 0, polled_at: now, interval: MIN_POLL_INTERVAL }
     }
@@ -66,8 +66,8 @@ impl Growth {
     /// Returns the delay until the next poll, or `None` if the logs are idle.
     fn next(&mut self, bytes: u64, limit_bytes: u64, now: Instant) -> Option<Duration> {
         let last = std::mem::replace(&mut self.bytes, bytes);
-        let took = now.duration_since(std::mem::replace(&mut self.polled_at, now));
-        if bytes == last && IDLE_AFTER <= self.interval {
+        let elapsed = now.duration_since(std::mem::replace(&mut self.polled_at, now));
+        if bytes == last && self.interval >= IDLE_AFTER {
             return None;
         }
         self.interval = match bytes.checked_sub(last) {
@@ -75,8 +75,8 @@ impl Growth {
             None => self.interval / 2,
             Some(0) => self.interval * 2,
             Some(grown) => {
-                let part = (limit_bytes / u64::from(POLLS_PER_LIMIT)) as f64 / grown as f64;
-                Duration::try_from_secs_f64(took.as_secs_f64() * part)
+                let ratio = (limit_bytes / u64::from(POLLS_PER_LIMIT)) as f64 / grown as f64;
+                Duration::try_from_secs_f64(elapsed.as_secs_f64() * ratio)
                     .unwrap_or(MAX_POLL_INTERVAL)
                     .min(self.interval * 2)
             }
@@ -159,57 +159,57 @@ impl Keeper {
 
     /// Resumes fast polling after an idle period.
     pub(super) fn on_log_write(&mut self) {
-        self.logs_due = self.growth.wake(Instant::now());
-        self.record_times();
+        self.next_log_poll_at = self.log_poll_schedule.wake(Instant::now());
+        self.record_timestamps();
     }
 
-    /// Starts recording times for the newest log of a program that is started or adopted.
+    /// Starts recording timestamps for the newest log of a program that is started or adopted.
     pub(super) fn start_recording(&mut self, writer: Writer) {
         let recorder = self.logs.newest_path(writer).map(|log| Recorder::new(&log)).transpose();
-        self.slot_mut(writer).times = recorder.unwrap_or_else(|error| {
+        self.slot_mut(writer).timestamps = recorder.unwrap_or_else(|error| {
             tracing::warn!(%error, "failed to open a log; its lines get no times");
             None
         });
     }
 
     /// Records the time of new output. This is much cheaper than a full poll, so it runs more often.
-    pub(super) fn record_times(&mut self) {
+    pub(super) fn record_timestamps(&mut self) {
         let limit = self.log_limit_bytes();
         for slot in [&mut self.service, &mut self.migration] {
-            slot.times.iter_mut().for_each(|times| times.record(limit));
+            slot.timestamps.iter_mut().for_each(|times| times.record(limit));
         }
-        self.times_due = Some(Instant::now() + RECORD_INTERVAL);
+        self.next_timestamp_at = Some(Instant::now() + RECORD_INTERVAL);
     }
 
     /// Trims oversized logs, and schedules the next poll.
     pub(super) fn poll_logs(&mut self) {
         let limit = self.log_limit_bytes();
         // Record first, because trimming and preallocating both change a log's modification time.
-        self.record_times();
+        self.record_timestamps();
         let trimmed = self.logs.trim(limit).map(|bytes| bytes + self.trim_open_files(limit));
         let _ = logs::trim(&self.dir.join(logs::KEEPER_LOG), KEEPER_LOG_LIMIT_BYTES);
-        if trimmed.as_ref().is_ok_and(|bytes| self.growth.has_changed(*bytes)) {
+        if trimmed.as_ref().is_ok_and(|bytes| self.log_poll_schedule.has_changed(*bytes)) {
             // Skip idle logs, because preallocating would look like a write.
             Writer::ALL
                 .into_iter()
                 .filter(|writer| self.slot(*writer).alive)
-                .for_each(|each| self.reserve_log_space(each));
+                .for_each(|writer| self.reserve_log_space(writer));
         }
         for slot in [&mut self.service, &mut self.migration] {
-            slot.times.iter_mut().for_each(|times| times.adjust_after_trim(limit));
+            slot.timestamps.iter_mut().for_each(|times| times.adjust_after_trim(limit));
             if !slot.is_busy() {
-                slot.times = None;
+                slot.timestamps = None;
             }
         }
         let now = Instant::now();
         let interval = match trimmed {
-            Ok(bytes) => self.growth.next(bytes, limit, now).unwrap_or_else(|| self.arm_watcher()),
+            Ok(bytes) => self.log_poll_schedule.next(bytes, limit, now).unwrap_or_else(|| self.arm_watcher()),
             Err(error) => {
                 tracing::warn!(%error, "failed to enforce the log size limit");
                 UNWATCHED_POLL_INTERVAL
             }
         };
-        self.logs_due = now + interval;
+        self.next_log_poll_at = now + interval;
     }
 
     /// Trims the logs of running programs, even if they were renamed or deleted. Returns their total size.
@@ -226,8 +226,8 @@ impl Keeper {
     fn arm_watcher(&mut self) -> Duration {
         let armed = self.log_watcher.as_ref().map(|log_watcher| log_watcher.arm(self.open_files()));
         // Catch any write that happened before the watcher was armed.
-        self.record_times();
-        self.times_due = None;
+        self.record_timestamps();
+        self.next_timestamp_at = None;
         match armed {
             Some(Ok(())) => WATCHED_POLL_INTERVAL,
             // The system may have run out of inotify watches.
@@ -245,18 +245,18 @@ mod tests {
     /// The poll intervals in milliseconds for a log that grows by `per_ms` bytes per millisecond and is never trimmed.
     fn intervals(per_ms: u64, limit_bytes: u64, polls: usize) -> Vec<Option<u128>> {
         let mut now = Instant::now();
-        let mut growth = Growth::new(now);
+        let mut schedule = PollSchedule::new(now);
         let mut bytes = 0;
-        let mut due = growth.wake(now);
-        let mut found = Vec::new();
+        let mut due = schedule.wake(now);
+        let mut millis = Vec::new();
         for _ in 0..polls {
             bytes += per_ms * u64::try_from(due.duration_since(now).as_millis()).unwrap();
             now = due;
-            let interval = growth.next(bytes, limit_bytes, now);
-            found.push(interval.map(|interval| interval.as_millis()));
+            let interval = schedule.next(bytes, limit_bytes, now);
+            millis.push(interval.map(|interval| interval.as_millis()));
             due = now + interval.unwrap_or(WATCHED_POLL_INTERVAL);
         }
-        found
+        millis
     }
 
     #[test]
@@ -266,8 +266,8 @@ mod tests {
 
     #[test]
     fn polling_backs_off_for_slow_writer() {
-        let some = [4, 8, 16, 32, 64, 128, 250, 250].map(Some);
-        assert_eq!(intervals(1, MIB, 8), some);
+        let expected = [4, 8, 16, 32, 64, 128, 250, 250].map(Some);
+        assert_eq!(intervals(1, MIB, 8), expected);
     }
 
     #[test]
@@ -280,9 +280,9 @@ mod tests {
     #[test]
     fn trimming_shortens_poll_interval() {
         let now = Instant::now();
-        let mut growth = Growth { bytes: MIB, polled_at: now, interval: MAX_POLL_INTERVAL };
+        let mut schedule = PollSchedule { bytes: MIB, polled_at: now, interval: MAX_POLL_INTERVAL };
         let later = |ms| now + Duration::from_millis(ms);
-        assert_eq!(growth.next(MIB / 2, MIB, later(250)), Some(MAX_POLL_INTERVAL / 2));
-        assert_eq!(growth.next(MIB / 4, MIB, later(375)), Some(MAX_POLL_INTERVAL / 4));
+        assert_eq!(schedule.next(MIB / 2, MIB, later(250)), Some(MAX_POLL_INTERVAL / 2));
+        assert_eq!(schedule.next(MIB / 4, MIB, later(375)), Some(MAX_POLL_INTERVAL / 4));
     }
 }

@@ -25,32 +25,32 @@ const READY_STATUS_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Keeper {
     /// Returns the initial state for a starting service, and opens a notify socket if the service uses one.
-    pub(super) fn prepare_notify(&mut self, manner: &ExecOptions) -> io::Result<NotifyState> {
+    pub(super) fn prepare_notify(&mut self, options: &ExecOptions) -> io::Result<NotifyState> {
         self.rebind_at = None;
         self.publish_status_at = None;
-        if manner.readiness == Readiness::Up {
+        if options.readiness == Readiness::Up {
             self.notify_socket = None;
             return Ok(NotifyState::default());
         }
         // Use a new socket for each start, so that messages from the previous process are discarded.
-        let notify_socket = NotifySocket::open(&self.dir, manner.account.as_ref(), &self.events)?;
+        let notify_socket = NotifySocket::open(&self.dir, options.account.as_ref(), &self.events)?;
         let socket = Some(notify_socket.name.clone());
         self.notify_socket = Some(notify_socket);
-        Ok(NotifyState { ready: false, status: None, socket, unheard: false })
+        Ok(NotifyState { ready: false, status: None, socket, readiness_unknown: false })
     }
 
     /// Resumes listening to an adopted service. Messages sent while no keeper was running are lost.
     pub(super) fn resume_notify(&mut self) {
         if let Some(service) = &mut self.record.service {
-            service.said.unheard = !service.said.ready && service.said.socket.is_some();
+            service.notify.readiness_unknown = !service.notify.ready && service.notify.socket.is_some();
         }
         self.rebind_notify();
     }
 
     /// Handles all queued messages. Must run before reaping, because a reaped sender can no longer be identified.
     pub(super) fn drain_notifications(&mut self) {
-        let said = self.notify_socket.as_ref().map(NotifySocket::drain).unwrap_or_default();
-        for (pid, notification) in said {
+        let messages = self.notify_socket.as_ref().map(NotifySocket::drain).unwrap_or_default();
+        for (pid, notification) in messages {
             self.handle_notification(pid, notification);
         }
     }
@@ -60,7 +60,7 @@ impl Keeper {
         self.rebind_at = None;
         let Some(service) = &self.record.service else { return };
         let Some(name) =
-            service.said.socket.clone().filter(|_| matches!(service.run.stage, Stage::Running(_)))
+            service.notify.socket.clone().filter(|_| matches!(service.run.stage, Stage::Running(_)))
         else {
             return;
         };
@@ -77,24 +77,24 @@ impl Keeper {
     /// Records a notification if its sender belongs to the service.
     pub(super) fn handle_notification(&mut self, pid: u32, notification: NotifyMessage) {
         if !self.service.alive || !self.belongs_to_service(pid) {
-            tracing::debug!(pid, word = ?notification, "somebody else said");
+            tracing::debug!(pid, word = ?notification, "ignored a notification from outside the service");
             return;
         }
         let Some(service) = &mut self.record.service else { return };
-        let was = service.said.clone();
+        let previous = service.notify.clone();
         if let Some(ready) = notification.ready {
-            (service.said.ready, service.said.unheard) = (ready, false);
+            (service.notify.ready, service.notify.readiness_unknown) = (ready, false);
         }
         if let Some(status) = notification.status {
-            service.said.status = Some(status).filter(|status| !status.is_empty());
+            service.notify.status = Some(status).filter(|status| !status.is_empty());
         }
-        let ready = service.said.ready;
-        if ready != was.ready {
+        let ready = service.notify.ready;
+        if ready != previous.ready {
             tracing::info!(pid, ready, "the service reported its readiness");
             self.publish_status_at = None;
             self.status_published_at = Instant::now();
             self.publish();
-        } else if service.said.status != was.status && self.publish_status_at.is_none() {
+        } else if service.notify.status != previous.status && self.publish_status_at.is_none() {
             let pause = if ready { READY_STATUS_INTERVAL } else { STATUS_INTERVAL };
             self.publish_status_at = Some(Instant::now().max(self.status_published_at + pause));
         }
@@ -109,7 +109,8 @@ impl Keeper {
 
     fn belongs_to_service(&self, pid: u32) -> bool {
         let Some(leader) = self.leader(Writer::Service) else { return false };
-        let beside = self.slot(Writer::Migration).is_busy().then(|| self.leader(Writer::Migration)).flatten();
-        crate::processes::belongs(pid, leader, beside, std::process::id())
+        let migration =
+            self.slot(Writer::Migration).is_busy().then(|| self.leader(Writer::Migration)).flatten();
+        crate::processes::belongs(pid, leader, migration, std::process::id())
     }
 }

@@ -28,14 +28,14 @@ impl Keeper {
     /// Handles a request. The reply to a stop is deferred until all processes have exited.
     pub(super) async fn handle_request(&mut self, request: Request, reply: oneshot::Sender<Reply>) {
         let answer = match request {
-            Request::Start(launch) | Request::StartInManner(launch) => self.start(*launch, false).await,
+            Request::Start(launch) | Request::StartWithOptions(launch) => self.start(*launch, false).await,
             Request::Rescue(launch) => self.rescue(*launch).await,
             Request::CloseSocket => {
                 self.socket = HeldSocket::default();
-                Ok(self.observed())
+                Ok(self.observation_reply())
             }
-            Request::KeepRunning { fence, keep } => self.keep_running(fence, keep),
-            Request::Migrate(launch) | Request::MigrateInManner(launch) => self.migrate(*launch).await,
+            Request::KeepRunning { fence, auto_restart } => self.keep_running(fence, auto_restart),
+            Request::Migrate(launch) | Request::MigrateWithOptions(launch) => self.migrate(*launch).await,
             Request::Stop { fence, grace } => return self.stop(Writer::Service, fence, grace, reply).await,
             Request::StopMigration { fence, grace } => {
                 return self.stop(Writer::Migration, fence, grace, reply).await;
@@ -48,7 +48,7 @@ impl Keeper {
             }
             Request::Retire => self.retire(),
             // The connection task normally serves these itself.
-            Request::Observe | Request::Changed { .. } => Ok(self.observed()),
+            Request::Observe | Request::Changed { .. } => Ok(self.observation_reply()),
         };
         // A client that has disconnected will retry.
         let _ = reply.send(answer.unwrap_or_else(|refusal| refusal));
@@ -57,7 +57,7 @@ impl Keeper {
     /// Starts the release that was serving before a reboot. Does nothing if the record already has a service.
     async fn rescue(&mut self, launch: Launch) -> Result<Reply, Reply> {
         if self.record.service.is_some() {
-            return Ok(self.observed());
+            return Ok(self.observation_reply());
         }
         self.start(launch, true).await
     }
@@ -65,8 +65,8 @@ impl Keeper {
     async fn start(&mut self, mut launch: Launch, is_rescue: bool) -> Result<Reply, Reply> {
         self.check_fence(Writer::Service, launch.fence)?;
         self.check_not_exiting(&launch)?;
-        if let Some(same) = self.check_running(Writer::Service, &launch)? {
-            return Ok(same);
+        if let Some(reply) = self.check_running(Writer::Service, &launch)? {
+            return Ok(reply);
         }
         self.kill_remaining(Writer::Service)
             .await
@@ -74,36 +74,36 @@ impl Keeper {
         self.service.reset_backoff();
         // The fence is persisted with the run, before the program starts.
         *self.newest_fence(Writer::Service) = Some(launch.fence);
-        let kill_mode = std::mem::take(&mut launch.manner.kill_mode);
-        let run = Run { launch, stage: Stage::Begun { session: 0, ticks: 0 } };
+        let kill_mode = std::mem::take(&mut launch.options.kill_mode);
+        let run = Run { launch, stage: Stage::Spawning { session: 0, ticks: 0 } };
         let before = self.record.service.replace(Service {
             run,
-            keep: is_rescue,
+            auto_restart: is_rescue,
             restarts: 0,
-            said: NotifyState::default(),
+            notify: NotifyState::default(),
             note: None,
             kill_mode,
         });
-        let begun = self.start_run(Writer::Service);
-        if let Err(refusal) = &begun {
+        let started = self.start_run(Writer::Service);
+        if let Err(refusal) = &started {
             // A failed exec leaves the service stopped. Any other fault restores the previous state.
             self.record.service = if matches!(refusal, Reply::Exec { .. }) { None } else { before };
-            if self.record.service.as_ref().is_some_and(|service| service.keep) {
+            if self.record.service.as_ref().is_some_and(|service| service.auto_restart) {
                 self.service.schedule_restart(Instant::now());
             }
         }
         self.publish();
-        begun.map(|_| self.observed())
+        started.map(|_| self.observation_reply())
     }
 
     async fn migrate(&mut self, launch: Launch) -> Result<Reply, Reply> {
         self.check_fence(Writer::Migration, launch.fence)?;
-        if let Some(same) = self.check_running(Writer::Migration, &launch)? {
-            return Ok(same);
+        if let Some(reply) = self.check_running(Writer::Migration, &launch)? {
+            return Ok(reply);
         }
         if let Some(last) = self.run(Writer::Migration).filter(|last| last.launch.fence == launch.fence) {
             if last.launch.release == launch.release {
-                return Ok(self.observed());
+                return Ok(self.observation_reply());
             }
             return Err(Reply::Occupied { release: last.launch.release.clone(), fence: launch.fence });
         }
@@ -114,35 +114,35 @@ impl Keeper {
         // The fence is persisted with the run, before the program starts.
         *self.newest_fence(Writer::Migration) = Some(launch.fence);
         let before = self.record.migrations.clone();
-        self.record.push_migration(Run { launch, stage: Stage::Begun { session: 0, ticks: 0 } });
-        let begun = self.start_run(Writer::Migration);
-        if begun.is_err() {
+        self.record.push_migration(Run { launch, stage: Stage::Spawning { session: 0, ticks: 0 } });
+        let started = self.start_run(Writer::Migration);
+        if started.is_err() {
             self.record.migrations = before;
         }
         self.publish();
-        begun.map(|_| self.observed())
+        started.map(|_| self.observation_reply())
     }
 
-    fn keep_running(&mut self, fence: Fence, keep: bool) -> Result<Reply, Reply> {
+    fn keep_running(&mut self, fence: Fence, auto_restart: bool) -> Result<Reply, Reply> {
         self.check_fence(Writer::Service, fence)?;
         let Some(service) = &mut self.record.service else {
             self.accept_fence(Writer::Service, fence)?;
-            return Ok(self.observed());
+            return Ok(self.observation_reply());
         };
-        let kept = std::mem::replace(&mut service.keep, keep);
+        let previous_auto_restart = std::mem::replace(&mut service.auto_restart, auto_restart);
         let ended = matches!(service.run.stage, Stage::Ended(_));
         if let Err(refusal) = self.accept_fence(Writer::Service, fence) {
             if let Some(service) = &mut self.record.service {
-                service.keep = kept;
+                service.auto_restart = previous_auto_restart;
             }
             return Err(refusal);
         }
-        if !keep {
+        if !auto_restart {
             self.service.restart_at = None;
         } else if ended && self.service.restart_at.is_none() {
             self.service.schedule_restart(Instant::now());
         }
-        Ok(self.observed())
+        Ok(self.observation_reply())
     }
 
     async fn stop(&mut self, writer: Writer, fence: Fence, grace: Duration, reply: oneshot::Sender<Reply>) {
@@ -153,12 +153,13 @@ impl Keeper {
         }
     }
 
-    /// Persisted before the first signal, so that the next keeper does not restart the service if this one dies mid-stop.
+    /// Turns off automatic restarts, and persists that with the fence. Called before the first signal, so that the next
+    /// keeper does not restart the service if this one dies mid-stop.
     fn forbid_restart(&mut self, writer: Writer, fence: Fence) -> Result<(), Reply> {
         if writer == Writer::Service
             && let Some(service) = &mut self.record.service
         {
-            service.keep = false;
+            service.auto_restart = false;
             self.service.restart_at = None;
         }
         self.accept_fence(writer, fence)
@@ -193,16 +194,16 @@ impl Keeper {
             self.service.reset_backoff();
             self.publish();
         }
-        send_reply(reply, self.observed());
+        send_reply(reply, self.observation_reply());
     }
 
     /// With `KillMode::Mixed`, signals only the main process while it is alive. Otherwise signals all remaining processes.
     pub(super) fn send_stop_signal(&self, writer: Writer) -> io::Result<()> {
         let signal =
-            self.run(writer).map_or(Signal::TERM, |run| signal_number(run.launch.manner.stop_signal));
+            self.run(writer).map_or(Signal::TERM, |run| signal_number(run.launch.options.stop_signal));
         let slot = self.slot(writer);
         match slot.identity.filter(|_| slot.alive && self.kill_mode(writer) == KillMode::Mixed) {
-            Some(first) => processes::signal(first, signal),
+            Some(main) => processes::signal(main, signal),
             None => self.signal(writer, signal).map(drop),
         }
     }
@@ -217,7 +218,7 @@ impl Keeper {
     async fn quit(&mut self, grace: Duration, reply: oneshot::Sender<Reply>) {
         self.quit_waiters.push(reply);
         if let Some(service) = &mut self.record.service {
-            service.keep = false;
+            service.auto_restart = false;
             self.service.restart_at = None;
             if let Err(error) = self.save() {
                 tracing::error!(error = %Chain(&error), "record that the service is stopped");
@@ -242,7 +243,7 @@ impl Keeper {
         let Some(run) = self.run(writer).filter(|_| self.slot(writer).is_busy()) else { return Ok(None) };
         let same = (run.launch.fence, &run.launch.release) == (launch.fence, &launch.release);
         if same && self.slot(writer).stopping.is_none() {
-            return Ok(Some(self.observed()));
+            return Ok(Some(self.observation_reply()));
         }
         Err(Reply::Occupied { release: run.launch.release.clone(), fence: run.launch.fence })
     }
@@ -296,8 +297,8 @@ pub(crate) fn signal_number(signal: StopSignal) -> Signal {
 }
 
 /// Ignores send errors: a client that has disconnected will retry.
-fn send_reply(reply: Option<oneshot::Sender<Reply>>, with: Reply) {
+fn send_reply(reply: Option<oneshot::Sender<Reply>>, message: Reply) {
     if let Some(reply) = reply {
-        let _ = reply.send(with);
+        let _ = reply.send(message);
     }
 }

@@ -72,15 +72,17 @@ impl Handler {
         match request {
             Request::Observe => Some(Reply::Observed(Box::new(self.observed.borrow().clone()))),
             Request::Changed { seen, wait } => {
-                if let Ok(Err(_)) = timeout(wait, self.observed.wait_for(|now| now.change > seen)).await {
+                if let Ok(Err(_)) =
+                    timeout(wait, self.observed.wait_for(|observation| observation.change_count > seen)).await
+                {
                     return None;
                 }
                 Some(Reply::Observed(Box::new(self.observed.borrow().clone())))
             }
             request => {
-                let (reply, replied) = oneshot::channel();
+                let (reply, reply_rx) = oneshot::channel();
                 self.events.send(Event::Request(request, reply)).await.ok()?;
-                replied.await.ok()
+                reply_rx.await.ok()
             }
         }
     }
@@ -114,7 +116,7 @@ async fn serve_connection(handler: Handler, stream: UnixStream) -> io::Result<()
     let hello = timeout(READ_TIMEOUT, read_line(&mut read)).await??;
     let offered = serde_json::from_slice::<AnyHello>(&hello)?.version;
     if offered != VERSION {
-        return write_message(&mut write, &Welcome::Refused { offered, spoken: VERSION }).await;
+        return write_message(&mut write, &Welcome::Refused { offered, supported: VERSION }).await;
     }
     let hello: Hello = serde_json::from_slice(&hello)?;
     handler.log_limit.store(hello.log_limit_bytes, Ordering::Relaxed);

@@ -25,7 +25,7 @@ pub(super) struct ProcessSlot {
     /// The program's log file.
     pub(super) output: Option<std::fs::File>,
     /// Records timestamps for the log.
-    pub(super) times: Option<Recorder>,
+    pub(super) timestamps: Option<Recorder>,
     /// Whether the process is our child. The exit status of an adopted process is not available.
     pub(super) owned: bool,
     /// The task that waits for an adopted process to exit.
@@ -56,7 +56,7 @@ impl ProcessSlot {
             identity: None,
             alive: false,
             output: None,
-            times: None,
+            timestamps: None,
             owned: false,
             exit_watcher: None,
             environment: None,

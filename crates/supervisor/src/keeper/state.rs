@@ -23,7 +23,7 @@ use super::{
     KeeperError,
     held_socket::HeldSocket,
     notify::{self, NotifyMessage, NotifySocket},
-    output::{Growth, LogWatcher},
+    output::{LogWatcher, PollSchedule},
     server::ClientCount,
     slot::ProcessSlot,
 };
@@ -70,10 +70,10 @@ pub(super) struct Keeper {
     /// The time of the last event or client connection.
     pub(super) idle_since: Instant,
     pub(super) clients: ClientCount,
-    pub(super) logs_due: Instant,
+    pub(super) next_log_poll_at: Instant,
     /// When to next record the time of new output; `None` while all programs are idle.
-    pub(super) times_due: Option<Instant>,
-    pub(super) growth: Growth,
+    pub(super) next_timestamp_at: Option<Instant>,
+    pub(super) log_poll_schedule: PollSchedule,
     /// Wakes the keeper when an idle program writes. `None` if inotify is unavailable.
     pub(super) log_watcher: Option<LogWatcher>,
     /// Present if the service uses `sd_notify`.
@@ -97,15 +97,15 @@ impl Keeper {
         events: mpsc::Sender<Event>,
         clients: ClientCount,
     ) -> Result<Self, KeeperError> {
-        let unusable = |source| KeeperError::Directory { path: dir.join("logs"), source };
-        let logs = Logs::open(dir).map_err(unusable)?;
+        let dir_error = |source| KeeperError::Directory { path: dir.join("logs"), source };
+        let logs = Logs::open(dir).map_err(dir_error)?;
         let file = RecordFile::new(dir);
         let boot = processes::boot_id().map_err(KeeperError::Adopt)?;
         let mut record = file.load()?.unwrap_or_else(|| Record::new(boot.clone()));
         // Attempt numbers must keep growing even if the record was lost, because log readers use them as cursors.
-        record.attempts = record.attempts.max(logs.newest().map_err(unusable)?);
+        record.attempts = record.attempts.max(logs.newest().map_err(dir_error)?);
         if record.boot != boot {
-            let socket = record.service.as_ref().and_then(|service| service.said.socket.as_deref());
+            let socket = record.service.as_ref().and_then(|service| service.notify.socket.as_deref());
             socket.into_iter().for_each(notify::clear);
             after_reboot(&mut record, boot);
         }
@@ -126,9 +126,9 @@ impl Keeper {
             unsaved: false,
             idle_since: now,
             clients,
-            logs_due: now,
-            times_due: None,
-            growth: Growth::new(now),
+            next_log_poll_at: now,
+            next_timestamp_at: None,
+            log_poll_schedule: PollSchedule::new(now),
             log_watcher,
             notify_socket: None,
             rebind_at: None,
@@ -141,18 +141,24 @@ impl Keeper {
         for writer in [Writer::Service, Writer::Migration] {
             keeper.adopt(writer).await.map_err(KeeperError::Adopt)?;
         }
-        if keeper.record.service.as_ref().is_some_and(|s| s.keep && matches!(s.run.stage, Stage::Ended(_))) {
+        if keeper
+            .record
+            .service
+            .as_ref()
+            .is_some_and(|s| s.auto_restart && matches!(s.run.stage, Stage::Ended(_)))
+        {
             keeper.service.schedule_restart(now);
         }
         keeper.resume_notify();
-        // A failed write is not fatal: the keeper then rejects starts and migrations, but can still rescue the service.
+        // A failed write is not fatal. The keeper then rejects starts and migrations, but still accepts a `Rescue`
+        // request, which starts the release that was serving before a reboot.
         keeper.publish();
         Ok(keeper)
     }
 
     /// Adopts the recorded process if it is running, and otherwise records an unknown exit.
     async fn adopt(&mut self, writer: Writer) -> io::Result<()> {
-        let known = match self.run(writer.other()).map(|run| &run.stage) {
+        let other_process = match self.run(writer.other()).map(|run| &run.stage) {
             Some(Stage::Running(identity)) => Some(*identity),
             _ => None,
         };
@@ -160,8 +166,8 @@ impl Keeper {
         let found = match run.stage {
             Stage::Ended(_) => return Ok(()),
             Stage::Running(identity) => Some(identity),
-            Stage::Begun { session, ticks } => {
-                processes::find_started(&processes::all()?, session, ticks, known)
+            Stage::Spawning { session, ticks } => {
+                processes::find_started(&processes::all()?, session, ticks, other_process)
             }
         };
         let exit_watcher = match found {
@@ -242,7 +248,8 @@ impl Keeper {
     }
 
     pub(super) fn leader(&self, writer: Writer) -> Option<GroupLeader<'_>> {
-        let (run, slot) = (self.run(writer)?, self.slot(writer));
+        let run = self.run(writer)?;
+        let slot = self.slot(writer);
         let environment = slot.environment.as_ref().unwrap_or(&run.launch.environment);
         Some(GroupLeader { identity: slot.identity?, environment })
     }
@@ -251,16 +258,16 @@ impl Keeper {
     pub(super) fn members(&self, writer: Writer) -> io::Result<Vec<Stat>> {
         let Some(leader) = self.leader(writer) else { return Ok(Vec::new()) };
         let other = writer.other();
-        let beside = if self.slot(other).is_busy() { self.leader(other) } else { None };
+        let other_leader = if self.slot(other).is_busy() { self.leader(other) } else { None };
         // Orphans are reparented only to the keeper that started the program.
         let candidates = if self.slot(writer).owned { processes::descendants()? } else { processes::all()? };
-        let mut members = processes::members(&candidates, leader, beside, std::process::id());
+        let mut members = processes::members(&candidates, leader, other_leader, std::process::id());
         // Only the cgroup can identify processes that were orphaned under a previous keeper.
-        let mut inside = self.cgroup(writer).map_or_else(BTreeSet::new, |group| group.pids());
+        let mut cgroup_pids = self.cgroup(writer).map_or_else(BTreeSet::new, |group| group.pids());
         for known in members.iter().map(|member| member.pid).chain([std::process::id()]) {
-            inside.remove(&known);
+            cgroup_pids.remove(&known);
         }
-        for pid in inside {
+        for pid in cgroup_pids {
             members.extend(processes::stat(pid)?);
         }
         Ok(members)
@@ -268,15 +275,15 @@ impl Keeper {
 
     /// The cgroup of the latest run, if one is configured.
     pub(super) fn cgroup(&self, writer: Writer) -> Option<Group> {
-        let base = self.run(writer)?.launch.manner.cgroup.as_ref()?;
+        let base = self.run(writer)?.launch.options.cgroup.as_ref()?;
         Some(Group::new(base, &self.dir, writer))
     }
 
     /// Signals all live processes of the program. Returns whether there were any.
-    pub(super) fn signal(&self, writer: Writer, what: Signal) -> io::Result<bool> {
+    pub(super) fn signal(&self, writer: Writer, signo: Signal) -> io::Result<bool> {
         let members = self.members(writer)?;
         if let Some(identity) = self.slot(writer).identity {
-            processes::signal_all(&members, identity, what)?;
+            processes::signal_all(&members, identity, signo)?;
         }
         Ok(!members.is_empty())
     }
@@ -290,7 +297,7 @@ impl Keeper {
 
     /// Increments the change counter, saves the record and notifies waiting clients.
     pub(super) fn publish(&mut self) {
-        self.record.change += 1;
+        self.record.change_count += 1;
         self.record.clear_finished_environments();
         if let Err(error) = self.save() {
             tracing::error!(error = %ports::fault::Chain(&error), "failed to record a change");
@@ -307,7 +314,7 @@ impl Keeper {
     }
 
     /// A reply with the current observation.
-    pub(super) fn observed(&self) -> Reply {
+    pub(super) fn observation_reply(&self) -> Reply {
         Reply::Observed(Box::new(self.observation()))
     }
 
@@ -340,19 +347,20 @@ fn observe(record: &Record) -> Observation {
     let process = match &record.service {
         None => Process::Stopped,
         Some(service) => {
-            let (release, fence) = (service.run.launch.release.clone(), service.run.launch.fence);
+            let release = service.run.launch.release.clone();
+            let fence = service.run.launch.fence;
             let restarts = service.restarts;
             match &service.run.stage {
                 // Clients never see this stage: both a start and an adoption replace it before publishing.
-                Stage::Begun { .. } => Process::Stopped,
+                Stage::Spawning { .. } => Process::Stopped,
                 Stage::Running(identity) => Process::Running {
                     release,
                     fence,
                     pid: identity.pid,
                     restarts,
-                    ready: service.said.ready,
-                    status: service.said.status.clone(),
-                    unheard: service.said.unheard && !service.said.ready,
+                    ready: service.notify.ready,
+                    status: service.notify.status.clone(),
+                    readiness_unknown: service.notify.readiness_unknown && !service.notify.ready,
                 },
                 Stage::Ended(exit) => {
                     let note = service.note.clone();
@@ -364,14 +372,14 @@ fn observe(record: &Record) -> Observation {
     let migration = record.migrations.last().map(|run| {
         let fence = run.launch.fence;
         let state = match &run.stage {
-            Stage::Begun { .. } => MigrationRun::Ended { fence, exit: Exit::Unknown },
+            Stage::Spawning { .. } => MigrationRun::Ended { fence, exit: Exit::Unknown },
             Stage::Running(identity) => MigrationRun::Running { fence, pid: identity.pid },
             Stage::Ended(exit) => MigrationRun::Ended { fence, exit: *exit },
         };
         (run.launch.release.clone(), state)
     });
     Observation {
-        change: record.change,
+        change_count: record.change_count,
         process,
         migration,
         fence: record.fence,

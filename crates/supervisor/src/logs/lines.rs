@@ -13,7 +13,7 @@ pub(super) struct RawLine<'a> {
     /// The offset at which to continue.
     pub(super) next: usize,
     /// The line was truncated.
-    pub(super) cut: bool,
+    pub(super) truncated: bool,
     /// The start of the line was returned by an earlier call.
     pub(super) continued: bool,
 }
@@ -21,7 +21,7 @@ pub(super) struct RawLine<'a> {
 /// Calls `push` for each complete line, and for the start of an overlong one. Returns the number of bytes consumed.
 ///
 /// `emitted_bytes` tracks how many bytes of the current line have been emitted. At [`LINE_LIMIT_BYTES`], the rest is skipped.
-pub(super) fn take<'a>(
+pub(super) fn split<'a>(
     bytes: &'a [u8],
     emitted_bytes: &mut usize,
     mut push: impl FnMut(RawLine<'a>),
@@ -39,7 +39,7 @@ pub(super) fn take<'a>(
             }
             None if room == 0 => return bytes.len(),
             Some(end) if end <= room => {
-                push(RawLine { text: &rest[..end], from, next: from + end + 1, cut: false, continued });
+                push(RawLine { text: &rest[..end], from, next: from + end + 1, truncated: false, continued });
                 (from, *emitted_bytes) = (from + end + 1, 0);
             }
             _ if rest.len() > room => {
@@ -47,7 +47,7 @@ pub(super) fn take<'a>(
                     text: trim_partial_char(&rest[..room]),
                     from,
                     next: from + room,
-                    cut: true,
+                    truncated: true,
                     continued,
                 });
                 (from, *emitted_bytes) = (from + room, LINE_LIMIT_BYTES);
@@ -59,17 +59,17 @@ pub(super) fn take<'a>(
 
 /// Drops an incomplete UTF-8 sequence from the end.
 fn trim_partial_char(bytes: &[u8]) -> &[u8] {
-    let begins = bytes.iter().rposition(|byte| byte & 0xC0 != 0x80).unwrap_or(bytes.len());
-    match std::str::from_utf8(&bytes[begins..]) {
-        Err(e) if e.error_len().is_none() => &bytes[..begins],
+    let start = bytes.iter().rposition(|byte| byte & 0xC0 != 0x80).unwrap_or(bytes.len());
+    match std::str::from_utf8(&bytes[start..]) {
+        Err(e) if e.error_len().is_none() => &bytes[..start],
         _ => bytes,
     }
 }
 
 /// The length of the unterminated last line of `before`, up to [`LINE_LIMIT_BYTES`].
 pub(super) fn line_offset(before: &[u8]) -> usize {
-    let begins = before.iter().rposition(|&byte| byte == b'\n').map_or(0, |at| at + 1);
-    (before.len() - begins).min(LINE_LIMIT_BYTES)
+    let start = before.iter().rposition(|&byte| byte == b'\n').map_or(0, |at| at + 1);
+    (before.len() - start).min(LINE_LIMIT_BYTES)
 }
 
 #[cfg(test)]
@@ -78,10 +78,10 @@ mod tests {
 
     fn split_all(bytes: &[u8], mut emitted_bytes: usize) -> (Vec<(String, bool, bool)>, usize, usize) {
         let mut lines = Vec::new();
-        let done = take(bytes, &mut emitted_bytes, |found| {
-            lines.push((String::from_utf8_lossy(found.text).into_owned(), found.cut, found.continued));
+        let consumed = split(bytes, &mut emitted_bytes, |line| {
+            lines.push((String::from_utf8_lossy(line.text).into_owned(), line.truncated, line.continued));
         });
-        (lines, done, emitted_bytes)
+        (lines, consumed, emitted_bytes)
     }
 
     fn plain(text: &str) -> (String, bool, bool) {
@@ -98,13 +98,16 @@ mod tests {
     fn long_line_is_truncated_once() {
         let long = "x".repeat(LINE_LIMIT_BYTES);
         let text = format!("{long}\n{long}y\nz\n");
-        let cut = (long.clone(), true, false);
+        let truncated = (long.clone(), true, false);
         assert_eq!(
             split_all(text.as_bytes(), 0),
-            (vec![plain(&long), cut.clone(), plain("z")], text.len(), 0)
+            (vec![plain(&long), truncated.clone(), plain("z")], text.len(), 0)
         );
-        let (lines, done, emitted_bytes) = split_all(format!("{long}y").as_bytes(), 0);
-        assert_eq!((lines, done, emitted_bytes), (vec![cut], LINE_LIMIT_BYTES + 1, LINE_LIMIT_BYTES));
+        let (lines, consumed, emitted_bytes) = split_all(format!("{long}y").as_bytes(), 0);
+        assert_eq!(
+            (lines, consumed, emitted_bytes),
+            (vec![truncated], LINE_LIMIT_BYTES + 1, LINE_LIMIT_BYTES)
+        );
         assert_eq!(split_all(b"yy\nz\n", LINE_LIMIT_BYTES), (vec![plain("z")], 5, 0));
     }
 
@@ -117,9 +120,9 @@ mod tests {
     #[test]
     fn truncation_respects_char_boundaries() {
         let text = format!("{}ü\n", "x".repeat(LINE_LIMIT_BYTES - 1));
-        let (lines, done, _) = split_all(text.as_bytes(), 0);
+        let (lines, consumed, _) = split_all(text.as_bytes(), 0);
         assert_eq!(lines, [("x".repeat(LINE_LIMIT_BYTES - 1), true, false)]);
-        assert_eq!(done, text.len());
+        assert_eq!(consumed, text.len());
         assert_eq!(trim_partial_char(b"a\xff"), b"a\xff", "invalid bytes are kept");
     }
 

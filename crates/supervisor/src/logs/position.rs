@@ -17,11 +17,11 @@ pub struct Position {
 
 impl Position {
     /// The position before the first attempt.
-    pub const START: Self = Self::behind(0);
+    pub const START: Self = Self::after(0);
 
     /// The position after all output of `attempt`.
     #[must_use]
-    pub const fn behind(attempt: u64) -> Self {
+    pub const fn after(attempt: u64) -> Self {
         Self { attempt, offset: u64::MAX }
     }
 
@@ -53,10 +53,11 @@ pub enum Tail {
 
 impl Filter {
     pub(super) fn matches(&self, file: &LogFile) -> bool {
-        let begins = |prefix: &String| {
+        let has_prefix = |prefix: &String| {
             file.label().is_some_and(|label| label.release.as_str().starts_with(prefix.as_str()))
         };
-        self.attempt.is_none_or(|attempt| attempt == file.number) && self.release.as_ref().is_none_or(begins)
+        self.attempt.is_none_or(|attempt| attempt == file.number)
+            && self.release.as_ref().is_none_or(has_prefix)
     }
 }
 
@@ -66,43 +67,43 @@ impl Filter {
 /// # Errors
 /// A file cannot be read.
 pub fn last_lines(
-    keeper: &Path,
+    keeper_dir: &Path,
     writers: &[Writer],
-    wanted: &Filter,
+    filter: &Filter,
     tail: Tail,
 ) -> io::Result<Vec<(Writer, Position)>> {
-    let mut files = files(&logs_dir(keeper))?;
-    files.retain(|file| writers.contains(&file.writer) && wanted.matches(file));
-    let mut places = Vec::new();
+    let mut files = files(&logs_dir(keeper_dir))?;
+    files.retain(|file| writers.contains(&file.writer) && filter.matches(file));
+    let mut positions = Vec::new();
     for &writer in writers {
         let newest = files.iter().rev().find(|file| file.writer == writer);
-        let place = match newest {
+        let position = match newest {
             Some(file) => Position { attempt: file.number, offset: length(file)? },
             None => Position::START,
         };
-        places.push((writer, place));
+        positions.push((writer, position));
     }
-    let (Tail::Lines(mut left) | Tail::Untimed(mut left)) = tail;
+    let (Tail::Lines(mut remaining) | Tail::Untimed(mut remaining)) = tail;
     let counts_timed = matches!(tail, Tail::Lines(_));
     for file in files.iter().rev() {
-        if left == 0 && counts_timed {
+        if remaining == 0 && counts_timed {
             break;
         }
-        let open = match File::open(&file.path) {
-            Ok(open) => open,
+        let log = match File::open(&file.path) {
+            Ok(log) => log,
             Err(e) if e.kind() == io::ErrorKind::NotFound => continue,
             Err(e) => return Err(e),
         };
-        let counted = Times::open(&file.path, &open)?.matching(wanted.range, counts_timed);
-        let start = from_end(&open, &counted, &mut left)?;
-        if let Some((_, place)) = places.iter_mut().find(|(writer, _)| *writer == file.writer) {
-            *place = Position { attempt: file.number, offset: start.unwrap_or(0) };
+        let counted = Times::open(&file.path, &log)?.matching(filter.range, counts_timed);
+        let start = scan_backwards(&log, &counted, &mut remaining)?;
+        if let Some((_, position)) = positions.iter_mut().find(|(writer, _)| *writer == file.writer) {
+            *position = Position { attempt: file.number, offset: start.unwrap_or(0) };
         }
         if start.is_some() {
             break;
         }
     }
-    Ok(places)
+    Ok(positions)
 }
 
 /// The file's length, or 0 if it has just been deleted.
@@ -114,31 +115,32 @@ fn length(file: &LogFile) -> io::Result<u64> {
     }
 }
 
-/// Scans backwards, decrementing `left` for each line that starts in `spans`. Returns the offset at which it reaches
+/// Scans backwards, decrementing `remaining` for each line that starts in `spans`. Returns the offset where it reaches
 /// zero. `None` means reading from offset 0, so that the reader reports the trimmed part as a gap.
-fn from_end(file: &File, spans: &[Range<u64>], left: &mut u64) -> io::Result<Option<u64>> {
+fn scan_backwards(file: &File, spans: &[Range<u64>], remaining: &mut u64) -> io::Result<Option<u64>> {
     let first = trim::data_start(file, file.metadata()?.len())?;
     let mut bytes = Vec::new();
     for span in spans.iter().rev().filter(|span| first < span.end) {
-        if *left == 0 {
+        if *remaining == 0 {
             return Ok(Some(span.end));
         }
         // A line begins one byte after a newline.
-        let (start, mut end) = (span.start.saturating_sub(1).max(first), span.end - 1);
+        let start = span.start.saturating_sub(1).max(first);
+        let mut end = span.end - 1;
         while start < end {
             let from = end.saturating_sub(STEP_BYTES).max(start);
             bytes.resize(usize::try_from(end - from).unwrap_or_default(), 0);
             let read = file.read_at(&mut bytes, from)?;
             for (at, _) in bytes[..read].iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n') {
-                *left -= 1;
-                if *left == 0 {
+                *remaining -= 1;
+                if *remaining == 0 {
                     return Ok(Some(from + at as u64 + 1));
                 }
             }
             end = from;
         }
         // The first line has no newline before it.
-        *left -= u64::from(span.start <= first);
+        *remaining -= u64::from(span.start <= first);
     }
     Ok(None)
 }

@@ -28,7 +28,7 @@ pub struct Line {
     /// The content, without the newline. Invalid UTF-8 is replaced.
     pub text: String,
     /// The line was truncated.
-    pub cut: bool,
+    pub truncated: bool,
     /// This continues a partial line that was returned earlier.
     pub continued: bool,
     /// The Unix time in milliseconds at which the first byte was written, if a keeper recorded it.
@@ -51,7 +51,7 @@ pub struct Gap {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Read {
     /// One or more consecutive lines of one attempt.
-    Lines { of: Attempt, lines: Vec<Line> },
+    Lines { attempt: Attempt, lines: Vec<Line> },
     /// Output is missing before the next lines.
     Gap(Gap),
     /// No more output is available yet.
@@ -63,8 +63,8 @@ pub enum Read {
 pub struct Reader {
     dir: PathBuf,
     writer: Writer,
-    wanted: Filter,
-    place: Position,
+    filter: Filter,
+    position: Position,
     /// The end position, or `None` when following.
     until: Option<Position>,
     open: Option<OpenLog>,
@@ -74,7 +74,7 @@ pub struct Reader {
 struct OpenLog {
     file: File,
     path: PathBuf,
-    of: Attempt,
+    attempt: Attempt,
     /// The number of bytes of the current line that were already returned.
     emitted_bytes: usize,
     /// A newer attempt has started, so this log is complete.
@@ -84,23 +84,24 @@ struct OpenLog {
 }
 
 enum Step {
-    Found(Read),
-    Again,
+    Yield(Read),
+    Continue,
 }
 
 impl Reader {
-    /// Creates a reader that starts at `place`. Unless `follows` is set, it stops at the current end of the output.
+    /// Creates a reader that starts at `position`. Unless `follows` is set, it stops at the current end of the output.
     ///
     /// # Errors
     /// The directory cannot be read.
     pub fn new(
-        keeper: &Path,
+        keeper_dir: &Path,
         writer: Writer,
-        wanted: Filter,
-        place: Position,
+        filter: Filter,
+        position: Position,
         follows: bool,
     ) -> io::Result<Self> {
-        let mut reader = Self { dir: logs_dir(keeper), writer, wanted, place, until: None, open: None };
+        let mut reader =
+            Self { dir: logs_dir(keeper_dir), writer, filter, position, until: None, open: None };
         if !follows {
             let newest = reader.files()?.pop();
             reader.until = Some(match newest {
@@ -120,8 +121,8 @@ impl Reader {
     }
 
     #[must_use]
-    pub fn place(&self) -> Position {
-        self.place
+    pub fn position(&self) -> Position {
+        self.position
     }
 
     /// Reads the next batch. Blocks only on disk I/O.
@@ -130,7 +131,7 @@ impl Reader {
     /// A file cannot be read.
     pub fn read(&mut self) -> io::Result<Read> {
         loop {
-            if let Step::Found(read) = self.step()? {
+            if let Step::Yield(read) = self.step()? {
                 return Ok(read);
             }
         }
@@ -139,64 +140,66 @@ impl Reader {
     fn step(&mut self) -> io::Result<Step> {
         let Some(open) = &mut self.open else { return self.open_next() };
         let length = open.file.metadata()?.len();
-        if length < self.place.offset {
+        if length < self.position.offset {
             // The file was truncated.
-            let from = std::mem::replace(&mut self.place.offset, 0);
+            let from = std::mem::replace(&mut self.position.offset, 0);
             open.emitted_bytes = 0;
-            let gap = Gap { from: Position { offset: from, ..self.place }, to: self.place, lost_bytes: None };
-            return Ok(Step::Found(Read::Gap(gap)));
+            let gap =
+                Gap { from: Position { offset: from, ..self.position }, to: self.position, lost_bytes: None };
+            return Ok(Step::Yield(Read::Gap(gap)));
         }
         let length = match self.until {
-            Some(until) if until.attempt == self.place.attempt => until.offset.min(length),
+            Some(until) if until.attempt == self.position.attempt => until.offset.min(length),
             _ => length,
         };
-        if length <= self.place.offset {
+        if length <= self.position.offset {
             return self.at_end();
         }
         let times = Times::open(&open.path, &open.file)?;
-        let wanted = times.next_match(self.place.offset, self.wanted.range).unwrap_or(length).min(length);
-        if self.place.offset < wanted {
-            self.place.offset = wanted;
+        let next_match =
+            times.next_match(self.position.offset, self.filter.range).unwrap_or(length).min(length);
+        if self.position.offset < next_match {
+            self.position.offset = next_match;
             // A line that began out of range is skipped to its end.
-            open.emitted_bytes = if line_offset(&open.file, wanted)? == 0 { 0 } else { LINE_LIMIT_BYTES };
-            return Ok(Step::Again);
+            open.emitted_bytes = if line_offset(&open.file, next_match)? == 0 { 0 } else { LINE_LIMIT_BYTES };
+            return Ok(Step::Continue);
         }
-        let data = trim::next_data(&open.file, self.place.offset)?.unwrap_or(length).min(length);
-        if self.place.offset < data {
-            let from = self.place;
-            self.place.offset = data;
+        let data = trim::next_data(&open.file, self.position.offset)?.unwrap_or(length).min(length);
+        if self.position.offset < data {
+            let from = self.position;
+            self.position.offset = data;
             // The hole may end mid-line, so skip to the next newline.
             open.emitted_bytes = LINE_LIMIT_BYTES;
             let lost_bytes = Some(data - from.offset);
-            return Ok(Step::Found(Read::Gap(Gap { from, to: self.place, lost_bytes })));
+            return Ok(Step::Yield(Read::Gap(Gap { from, to: self.position, lost_bytes })));
         }
         let end = trim::next_hole(&open.file, data, length)?.min(data + BATCH_BYTES);
-        self.take(end, length, &times)
+        self.read_lines(end, length, &times)
     }
 
     /// Reads lines up to the offset `end`. `length` is the length of the file.
-    fn take(&mut self, end: u64, length: u64, times: &Times) -> io::Result<Step> {
-        let Some(open) = &mut self.open else { return Ok(Step::Again) };
-        let from = self.place.offset;
+    fn read_lines(&mut self, end: u64, length: u64, times: &Times) -> io::Result<Step> {
+        let Some(open) = &mut self.open else { return Ok(Step::Continue) };
+        let from = self.position.offset;
         let mut bytes = vec![0; usize::try_from(end - from).unwrap_or_default()];
         let read = open.file.read_at(&mut bytes, from)?;
         bytes.truncate(read);
         if read == 0 || trim::next_data(&open.file, from)? != Some(from) {
             // The file was trimmed during the read. The next step reports the gap.
-            return Ok(Step::Again);
+            return Ok(Step::Continue);
         }
-        let mut found = Vec::new();
-        let mut done = lines::take(&bytes, &mut open.emitted_bytes, |line| {
-            found.push(Line {
+        let mut batch = Vec::new();
+        let mut consumed = lines::split(&bytes, &mut open.emitted_bytes, |line| {
+            batch.push(Line {
                 offset: from + line.from as u64,
                 next: from + line.next as u64,
                 text: String::from_utf8_lossy(line.text).into_owned(),
-                cut: line.cut,
+                truncated: line.truncated,
                 continued: line.continued,
                 ..Line::default()
             });
         });
-        if done == 0 {
+        if consumed == 0 {
             open.partial_polls =
                 if open.partial_polls.0 == length { (length, open.partial_polls.1 + 1) } else { (length, 1) };
             let follows = self.until.is_none();
@@ -205,60 +208,60 @@ impl Reader {
                 return self.at_end();
             }
             // Stop waiting for the newline, and return the partial line.
-            done = bytes.len();
-            found.push(Line {
+            consumed = bytes.len();
+            batch.push(Line {
                 offset: from,
-                next: from + done as u64,
+                next: from + consumed as u64,
                 text: String::from_utf8_lossy(&bytes).into_owned(),
-                cut: false,
+                truncated: false,
                 continued: open.emitted_bytes > 0,
                 ..Line::default()
             });
-            open.emitted_bytes += done;
+            open.emitted_bytes += consumed;
         }
-        self.place.offset += done as u64;
-        times.date_and_filter(&mut found, self.wanted.range);
-        if found.is_empty() {
-            return Ok(Step::Again);
+        self.position.offset += consumed as u64;
+        times.stamp_and_filter(&mut batch, self.filter.range);
+        if batch.is_empty() {
+            return Ok(Step::Continue);
         }
-        Ok(Step::Found(Read::Lines { of: open.of.clone(), lines: found }))
+        Ok(Step::Yield(Read::Lines { attempt: open.attempt.clone(), lines: batch }))
     }
 
     /// Handles the end of the current log, and moves on if a newer attempt exists.
     fn at_end(&mut self) -> io::Result<Step> {
         let newer = self.next()?;
-        let Some(open) = &mut self.open else { return Ok(Step::Again) };
+        let Some(open) = &mut self.open else { return Ok(Step::Continue) };
         if newer.is_none() {
-            return Ok(Step::Found(Read::AtEnd));
+            return Ok(Step::Yield(Read::AtEnd));
         }
         if !open.is_complete {
             // Read once more: output may have arrived between the last read and the start of the newer attempt.
             open.is_complete = true;
-            return Ok(Step::Again);
+            return Ok(Step::Continue);
         }
         let removed = open.file.metadata()?.nlink() == 0;
         self.open = None;
         if !removed {
-            self.place = Position::behind(self.place.attempt);
+            self.position = Position::after(self.position.attempt);
         }
         // If this log was deleted, later ones may be gone too; `open_next` reports the gap.
-        Ok(Step::Again)
+        Ok(Step::Continue)
     }
 
     /// Opens the log that contains the current position, or else the next one.
     fn open_next(&mut self) -> io::Result<Step> {
-        let Some(next) = self.next()? else { return Ok(Step::Found(Read::AtEnd)) };
+        let Some(next) = self.next()? else { return Ok(Step::Yield(Read::AtEnd)) };
         let file = match File::open(&next.path) {
             Ok(file) => file,
             // The file was just deleted. The next step finds its successor.
-            Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(Step::Again),
+            Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(Step::Continue),
             Err(e) => return Err(e),
         };
-        let from = self.place;
+        let from = self.position;
         let mut open = OpenLog {
             file,
             path: next.path.clone(),
-            of: next.attempt(),
+            attempt: next.attempt(),
             emitted_bytes: 0,
             is_complete: false,
             partial_polls: (0, 0),
@@ -266,28 +269,29 @@ impl Reader {
         if from.attempt == next.number {
             open.emitted_bytes = line_offset(&open.file, from.offset)?;
         } else {
-            self.place = Position { attempt: next.number, offset: 0 };
+            self.position = Position { attempt: next.number, offset: 0 };
         }
         self.open = Some(open);
         if from.is_inside() && from.attempt != next.number {
-            return Ok(Step::Found(Read::Gap(Gap { from, to: self.place, lost_bytes: None })));
+            return Ok(Step::Yield(Read::Gap(Gap { from, to: self.position, lost_bytes: None })));
         }
-        Ok(Step::Again)
+        Ok(Step::Continue)
     }
 
     /// The log that contains the current position, unless it is already open; otherwise the next one.
     fn next(&self) -> io::Result<Option<LogFile>> {
-        let here = self.open.is_none() && self.place.is_inside();
-        let is_next =
-            |file: &LogFile| self.place.attempt < file.number || (here && file.number == self.place.attempt);
+        let include_current = self.open.is_none() && self.position.is_inside();
+        let is_next = |file: &LogFile| {
+            self.position.attempt < file.number || (include_current && file.number == self.position.attempt)
+        };
         Ok(self.files()?.into_iter().find(is_next))
     }
 
     /// The matching log files, oldest first.
     fn files(&self) -> io::Result<Vec<LogFile>> {
         let mut files = files(&self.dir)?;
-        let ends = |file: &LogFile| self.until.is_none_or(|until| file.number <= until.attempt);
-        files.retain(|file| file.writer == self.writer && ends(file) && self.wanted.matches(file));
+        let in_range = |file: &LogFile| self.until.is_none_or(|until| file.number <= until.attempt);
+        files.retain(|file| file.writer == self.writer && in_range(file) && self.filter.matches(file));
         Ok(files)
     }
 }

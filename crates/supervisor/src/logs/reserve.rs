@@ -24,21 +24,22 @@ const FIRST_LINES_BYTES: u64 = 16 << 10;
 pub(super) fn ensure(path: &Path, limit_bytes: u64) -> io::Result<()> {
     let file = OpenOptions::new().read(true).write(true).open(path)?;
     let length = file.metadata()?.len();
-    let room = (limit_bytes / RESERVE_DIVISOR).clamp(*RESERVE_BYTES.start(), *RESERVE_BYTES.end());
-    if preallocate(&file, length, room)? {
+    let reserve_bytes = (limit_bytes / RESERVE_DIVISOR).clamp(*RESERVE_BYTES.start(), *RESERVE_BYTES.end());
+    if preallocate(&file, length, reserve_bytes)? {
         return Ok(());
     }
     if length == 0 {
         return preallocate_from_reserve(&file, path);
     }
-    let held = length - trim::data_start(&file, length)?;
-    let left = trim::trim(path, held.max(2 * MIN_LOG_BYTES) - 1)?;
+    let size_before = length - trim::data_start(&file, length)?;
+    let size_after = trim::trim(path, size_before.max(2 * MIN_LOG_BYTES) - 1)?;
     // Reserve only as much as was just freed.
-    preallocate(&file, length, held.saturating_sub(left).min(room))?;
+    preallocate(&file, length, size_before.saturating_sub(size_after).min(reserve_bytes))?;
     Ok(())
 }
 
-/// Gives a program that starts on a full disk room for its first lines, if the agent's reserve can spare it.
+/// Gives a program that starts on a full disk room for its first lines. The room comes from the agent's emergency disk
+/// reserve, if more than half of that is left.
 fn preallocate_from_reserve(file: &File, path: &Path) -> io::Result<()> {
     // A crash loop must not use up the space for the ledger and the Raft log.
     if !path.ancestors().any(|dir| reserve::bytes_left(dir) > reserve::BYTES / 2) {
@@ -52,7 +53,8 @@ pub(super) fn release(path: &Path) -> io::Result<()> {
     let file = OpenOptions::new().write(true).open(path)?;
     let before = file.metadata()?;
     file.set_len(before.len())?;
-    // Readers use the mtime for output without a mark. If this fails, the later mtime is still a valid upper bound.
+    // Restore the mtime, which readers use for output that has no recorded timestamp. If this fails, the later mtime is
+    // still a valid upper bound.
     let _ = file.set_modified(before.modified()?);
     Ok(())
 }

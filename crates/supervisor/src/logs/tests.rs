@@ -26,7 +26,7 @@ fn tail_spans_attempts_and_starts_at_a_line() {
     assert_eq!(tail(20), "second\nthird \u{fffd}\n");
     assert_eq!(tail(10), "third \u{fffd}\n");
     assert_eq!(tail(15), "second\nthird \u{fffd}\n");
-    assert_eq!(tail(3), " \u{fffd}\n", "no line fits, so what fits is shown");
+    assert_eq!(tail(3), " \u{fffd}\n", "should fall back to a partial line");
     assert_eq!(tail(0), "");
     assert_eq!(logs.tail(Writer::Migration, fence(11), 100).unwrap(), "");
     assert_eq!(logs.tail(Writer::Service, fence(1), 100).unwrap(), "other fence\n");
@@ -40,10 +40,14 @@ fn only_the_newest_files_are_kept() {
         write(&logs, fence(20 - attempt), attempt, b"x");
         Recorder::new(&logs.newest_path(Writer::Service).unwrap()).unwrap();
     }
-    assert_eq!(fs::read_dir(logs.dir()).unwrap().count(), 3 * FILES_LIMIT, "a label and times for each");
-    let left = files(&dir.path().join("logs")).unwrap();
-    assert_eq!(left.len(), FILES_LIMIT);
-    assert!(left[0].path.ends_with("serve-1.8-0000000012.log"), "{left:?}");
+    assert_eq!(
+        fs::read_dir(logs.dir()).unwrap().count(),
+        3 * FILES_LIMIT,
+        "each log should have a label file and a times file"
+    );
+    let remaining = files(&dir.path().join("logs")).unwrap();
+    assert_eq!(remaining.len(), FILES_LIMIT);
+    assert!(remaining[0].path.ends_with("serve-1.8-0000000012.log"), "{remaining:?}");
     assert_eq!(logs.newest().unwrap(), 19);
 }
 
@@ -52,24 +56,24 @@ fn assert_bounded_while_writing(dir: &Path) {
     const LIMIT_BYTES: u64 = 1 << 20;
     let logs = Logs::open(dir).unwrap();
     let mut file = logs.create(Writer::Service, fence(1), 1, &release("a"), None).unwrap();
-    let mut longest = 0;
+    let mut peak_bytes = 0;
     for line in 0..40_000 {
         file.write_all(format!("line {line:0100}\n").as_bytes()).unwrap();
         if line % 1000 == 999 {
-            let kept = logs.trim(LIMIT_BYTES).unwrap();
+            let kept_bytes = logs.trim(LIMIT_BYTES).unwrap();
             let blocks = file.metadata().unwrap().blocks() * 512;
-            assert!(blocks <= kept + 2 * 4096, "{blocks} bytes on the disk for {kept}");
-            longest = longest.max(blocks);
+            assert!(blocks <= kept_bytes + 2 * 4096, "{blocks} bytes on the disk for {kept_bytes}");
+            peak_bytes = peak_bytes.max(blocks);
         }
     }
-    assert!(longest <= LIMIT_BYTES + 2 * 4096, "{longest}");
+    assert!(peak_bytes <= LIMIT_BYTES + 2 * 4096, "{peak_bytes}");
     assert_eq!(file.metadata().unwrap().len(), 40_000 * 106, "bytes keep their offsets");
     let tail = logs.tail(Writer::Service, fence(1), 220).unwrap();
     assert_eq!(tail, format!("line {:0100}\nline {:0100}\n", 39_998, 39_999));
-    let whole = fs::read_to_string(dir.join("logs/serve-1.1-0000000001.log")).unwrap();
-    let numbers: Vec<u32> = whole.lines().skip(1).map(|line| line[5..].parse().unwrap()).collect();
+    let contents = fs::read_to_string(dir.join("logs/serve-1.1-0000000001.log")).unwrap();
+    let numbers: Vec<u32> = contents.lines().skip(1).map(|line| line[5..].parse().unwrap()).collect();
     assert!(numbers.windows(2).all(|pair| pair[1] == pair[0] + 1), "a line is missing or out of order");
-    assert!(numbers.len() > 3000, "{} lines are too few to keep", numbers.len());
+    assert!(numbers.len() > 3000, "only {} lines were kept", numbers.len());
 }
 
 #[test]

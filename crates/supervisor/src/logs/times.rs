@@ -64,7 +64,7 @@ pub(super) struct Times {
 impl Times {
     /// Loads the timestamps for `log`, which was opened from `path`.
     pub(super) fn open(path: &Path, log: &File) -> io::Result<Self> {
-        let current = Mark::of(log)?;
+        let current = Mark::sample(log)?;
         let recorded = File::open(path.with_extension(EXTENSION)).and_then(MarkFile::new).ok();
         let last = current.unobserved_since(recorded.as_ref().and_then(MarkFile::last));
         Ok(Self { recorded, last })
@@ -95,19 +95,19 @@ impl Times {
             return std::iter::once(0..self.last.end).collect();
         }
         let is_included = |span: &Span| includes_timed || span.mark.precision == Precision::Unknown;
-        let mut found: Vec<Range<u64>> = Vec::new();
+        let mut ranges: Vec<Range<u64>> = Vec::new();
         for Span { previous, mark } in self.spans(0).filter(|span| is_included(span) && span.overlaps(range))
         {
-            match found.last_mut() {
+            match ranges.last_mut() {
                 Some(last) if last.end == previous.end => last.end = mark.end,
-                _ => found.push(previous.end..mark.end),
+                _ => ranges.push(previous.end..mark.end),
             }
         }
-        found
+        ranges
     }
 
     /// Adds timestamps to consecutive lines, and removes the lines that are out of range.
-    pub(super) fn date_and_filter(&self, lines: &mut Vec<Line>, range: TimeRange) {
+    pub(super) fn stamp_and_filter(&self, lines: &mut Vec<Line>, range: TimeRange) {
         let Some(first) = lines.first() else { return };
         let mut spans = self.spans(first.offset).peekable();
         lines.retain_mut(|line| {
@@ -124,9 +124,9 @@ impl Times {
 pub(super) fn remove_orphans(dir: &Path) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
-        let holds_times =
+        let is_times_file =
             path.extension().is_some_and(|extension| extension == EXTENSION || extension == DRAFT_EXTENSION);
-        if holds_times && !path.with_extension("log").try_exists()? {
+        if is_times_file && !path.with_extension("log").try_exists()? {
             fs::remove_file(path)?;
         }
     }

@@ -55,23 +55,23 @@ pub(crate) fn trim(path: &Path, limit_bytes: u64) -> io::Result<u64> {
         return Ok(length);
     }
     let file = OpenOptions::new().read(true).write(true).open(path)?;
-    let begins = data_start(&file, length)?;
-    if length - begins <= limit_bytes {
-        return Ok(length - begins);
+    let start = data_start(&file, length)?;
+    if length - start <= limit_bytes {
+        return Ok(length - start);
     }
-    let until = (length - limit_bytes / 2) / BLOCK_BYTES * BLOCK_BYTES;
+    let hole_end = (length - limit_bytes / 2) / BLOCK_BYTES * BLOCK_BYTES;
     // Punching a hole does not lose concurrent writes.
     let punched = length < LENGTH_LIMIT_BYTES
-        && begins < until
+        && start < hole_end
         && rustix::fs::fallocate(
             &file,
             FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE,
-            begins,
-            until - begins,
+            start,
+            hole_end - start,
         )
         .is_ok();
     if punched {
-        return Ok(length - until);
+        return Ok(length - hole_end);
     }
     copy_tail(path, &file, (limit_bytes / 2).min(COPIED_LIMIT_BYTES))?;
     Ok(file.metadata()?.len())

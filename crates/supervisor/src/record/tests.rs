@@ -13,7 +13,7 @@ fn run(release: &str, revision: u64) -> Run {
             program: "/r/bin/migrate".into(),
             environment: BTreeMap::from([("PORT".to_owned(), "1".to_owned())]),
             working_directory: "/".into(),
-            manner: ExecOptions::default(),
+            options: ExecOptions::default(),
         },
         stage: Stage::Ended(Exit::Code(0)),
     }
@@ -28,14 +28,14 @@ fn record_round_trips() {
     record.push_migration(run("a", 1));
     record.service = Some(Service {
         run: Run { stage: Stage::Running(Identity { pid: 3, session: 2, started: 1 }), ..run("a", 2) },
-        keep: true,
+        auto_restart: true,
         restarts: 4,
         note: Some("it left a process behind".to_owned()),
-        said: NotifyState {
+        notify: NotifyState {
             ready: false,
             status: Some("warming up".to_owned()),
             socket: Some("a/b".to_owned()),
-            unheard: true,
+            readiness_unknown: true,
         },
         kill_mode: KillMode::Mixed,
     });
@@ -50,14 +50,14 @@ fn truncated_or_corrupt_record_is_rejected() {
     let mut record = Record::new("boot".to_owned());
     record.push_migration(run("a", 1));
     file.save(&record).unwrap();
-    let whole = fs::read(file.path()).unwrap();
-    for cut in 0..whole.len() {
-        fs::write(file.path(), &whole[..cut]).unwrap();
-        let refused = file.load().unwrap_err();
-        assert!(matches!(refused, RecordError::Damaged { .. }), "cut at {cut}: {refused}");
+    let bytes = fs::read(file.path()).unwrap();
+    for cut in 0..bytes.len() {
+        fs::write(file.path(), &bytes[..cut]).unwrap();
+        let error = file.load().unwrap_err();
+        assert!(matches!(error, RecordError::Damaged { .. }), "cut at {cut}: {error}");
     }
-    for at in 0..whole.len() {
-        let mut altered = whole.clone();
+    for at in 0..bytes.len() {
+        let mut altered = bytes.clone();
         altered[at] ^= 1;
         fs::write(file.path(), &altered).unwrap();
         assert!(file.load().is_err(), "byte {at} was flipped");
@@ -68,7 +68,7 @@ fn truncated_or_corrupt_record_is_rejected() {
 fn version_1_stays_readable() {
     let body = r#"{"boot":"b","change":7,"attempts":2,"fence":{"incarnation":1,"revision":5},"migration_fence":null,"service":{"run":{"launch":{"fence":{"incarnation":1,"revision":5},"release":"a","program":"/a/bin/serve","environment":{},"working_directory":"/"},"stage":{"running":{"pid":3,"session":2,"started":1}}},"keep":true,"restarts":1},"migrations":[]}"#;
     let record = parse(format!("{MAGIC} 1 ff6409fd71f756a3\n{body}\n").as_bytes()).unwrap();
-    assert_eq!(record.change, 7);
+    assert_eq!(record.change_count, 7);
     assert_eq!(
         record.service.unwrap().run.stage,
         Stage::Running(Identity { pid: 3, session: 2, started: 1 })
@@ -82,16 +82,20 @@ fn record_uses_oldest_sufficient_version() {
     let dir = tempfile::tempdir().unwrap();
     let file = RecordFile::new(dir.path());
     let mut record = Record::new("boot".to_owned());
-    let mut written = |run: Run| {
+    let mut saved_version = |run: Run| {
         record.push_migration(run);
         file.save(&record).unwrap();
         assert_eq!(file.load().unwrap().as_ref(), Some(&record));
         fs::read_to_string(file.path()).unwrap().split(' ').nth(1).map(str::to_owned)
     };
-    assert_eq!(written(run("a", 1)).as_deref(), Some("1"), "an older supervisor can load it");
+    assert_eq!(saved_version(run("a", 1)).as_deref(), Some("1"), "an older supervisor can load it");
     let mut limited = run("b", 2);
-    limited.launch.manner.limits.open_files = Some(64);
-    assert_eq!(written(limited).as_deref(), Some("2"), "an older supervisor would run it without its limits");
+    limited.launch.options.limits.open_files = Some(64);
+    assert_eq!(
+        saved_version(limited).as_deref(),
+        Some("2"),
+        "an older supervisor would run it without its limits"
+    );
 }
 
 #[test]

@@ -7,7 +7,7 @@ use ports::{Balancer, Fault, FaultKind, Target, TargetHealth};
 use super::{
     ResponderClient,
     connections::{self, Usage},
-    protocol::{Action, Coverage, Progress, Report},
+    protocol::{Action, Coverage, Report, TargetState},
 };
 
 const SEE_SNIPPET: &str = "`deployinatord check` prints the balancer's configuration";
@@ -16,51 +16,55 @@ const USE_HTTP: &str = "set the balancer's health check to HTTP, without TLS";
 #[ports::async_trait]
 impl Balancer for ResponderClient {
     async fn join(&self, target: &Target) -> Result<(), Fault> {
-        self.call(&attempt("admit", target), Action::Admit(target.address.port())).await.map(drop)
+        self.call(&describe_action("admit", target), Action::Admit(target.address.port())).await.map(drop)
     }
 
     async fn leave(&self, target: &Target) -> Result<Option<Duration>, Fault> {
-        self.call(&attempt("drain", target), Action::Drain(target.address.port())).await?;
+        self.call(&describe_action("drain", target), Action::Drain(target.address.port())).await?;
         let settings = &self.options.settings;
         Ok(Some(settings.interval * (settings.fall + 2) + self.options.drain))
     }
 
     async fn health(&self, target: &Target) -> Result<TargetHealth, Fault> {
-        let (attempted, own) = (attempt("read the checks of", target), target.address.port());
+        let attempted = describe_action("read the checks of", target);
+        let target_port = target.address.port();
         let report = self.call(&attempted, Action::Report).await?;
         // After `port` is reconfigured, the process that is about to be stopped still listens on the old port.
-        let moved = report
+        let old_ports = report
             .targets
             .iter()
-            .filter(|(port, _)| **port != own && !self.options.settings.ports.contains(port));
+            .filter(|(port, _)| **port != target_port && !self.options.settings.ports.contains(port));
         let mut remaining = None;
-        for (port, progress) in report.targets.get_key_value(&own).into_iter().chain(moved) {
+        for (port, progress) in report.targets.get_key_value(&target_port).into_iter().chain(old_ports) {
             if !self.is_drained(*port, progress, &report).await {
                 remaining = Some((*port, progress));
                 break;
             }
-            // Only the process from before the adoption is known to get requests.
+            // A drain ends the adoption period, in which a service that predates its responder counts as in service
+            // without checks. That assumption holds only for the process that has just been drained.
             self.end_adoption();
             self.call(&attempted, Action::Forget(*port)).await?;
         }
         let Some((port, progress)) = remaining else { return Ok(TargetHealth::Absent) };
         // Checks that name no target pass while any instance is admitted, so this drain would never finish. `check`
         // rejects that setup during staging, but a restart skips staging.
-        let is_partial = report.targets.values().any(|other| *other == Progress::InService);
+        let is_partial = report.targets.values().any(|other| *other == TargetState::InService);
         if let Some(reason) =
-            self.lacks_names(&report).filter(|_| *progress == Progress::Falling && is_partial)
+            self.unnamed_checks_error(&report).filter(|_| *progress == TargetState::Falling && is_partial)
         {
             return Ok(TargetHealth::Unused { reason });
         }
         Ok(match progress {
             _ if self.is_adopting(&report) && progress.awaits_checks() => TargetHealth::InService,
-            Progress::Unchecked { .. } => TargetHealth::Unused { reason: self.unchecked(&report, port) },
+            TargetState::Unchecked { .. } => {
+                TargetHealth::Unused { reason: self.explain_unchecked(&report, port) }
+            }
             // A responder restart is unrelated to the release's health, and must not fail the soak.
-            Progress::Rising if report.is_new => TargetHealth::Unused { reason: WARMING_UP.to_owned() },
-            Progress::Rising => TargetHealth::Initial,
-            Progress::InService | Progress::Falling => TargetHealth::InService,
-            Progress::Unhealthy(reason) => TargetHealth::Unhealthy { reason: reason.clone() },
-            Progress::Refused(_) => TargetHealth::Draining,
+            TargetState::Rising if report.is_new => TargetHealth::Unused { reason: WARMING_UP.to_owned() },
+            TargetState::Rising => TargetHealth::Initial,
+            TargetState::InService | TargetState::Falling => TargetHealth::InService,
+            TargetState::Unhealthy(reason) => TargetHealth::Unhealthy { reason: reason.clone() },
+            TargetState::Refused(_) => TargetHealth::Draining,
         })
     }
 
@@ -69,8 +73,9 @@ impl Balancer for ResponderClient {
         let report = self.call(&attempted, Action::Report).await?;
         let Coverage { ports, unnamed, .. } = &report.coverage;
         let missing = self.options.required.iter().find(|port| unnamed.is_empty() && !ports.contains(port));
-        let problem =
-            missing.map(|port| self.unchecked(&report, *port)).or_else(|| self.lacks_names(&report));
+        let problem = missing
+            .map(|port| self.explain_unchecked(&report, *port))
+            .or_else(|| self.unnamed_checks_error(&report));
         let Some(problem) = problem else { return Ok(()) };
         Err(Fault::new(
             if report.is_new { FaultKind::Transient } else { FaultKind::Permanent },
@@ -82,52 +87,56 @@ impl Balancer for ResponderClient {
     async fn two_targets_obstacle(&self) -> Result<Option<String>, Fault> {
         let report = self.call("count the health checks", Action::Report).await?;
         if !report.coverage.unnamed.is_empty() {
-            return Ok(Some(format!("{}; {SEE_SNIPPET}", name_no_target(&report.coverage))));
+            return Ok(Some(format!("{}; {SEE_SNIPPET}", describe_unnamed_checks(&report.coverage))));
         }
         let missing = self.options.settings.ports.iter().find(|port| !report.coverage.ports.contains(port));
-        Ok(missing.map(|port| self.unchecked(&report, *port)))
+        Ok(missing.map(|port| self.explain_unchecked(&report, *port)))
     }
 }
 
 const WARMING_UP: &str = "the check responder has just started, and waits for the balancer's checks";
 
 impl ResponderClient {
-    async fn is_drained(&self, port: u16, progress: &Progress, report: &Report) -> bool {
+    async fn is_drained(&self, port: u16, progress: &TargetState, report: &Report) -> bool {
         let address = SocketAddr::new(self.options.settings.service_ip, port);
         let gets_no_requests = match progress {
-            Progress::Refused(time) if self.options.drain <= *time => return true,
-            Progress::Refused(_) => true,
+            TargetState::Refused(time) if self.options.drain <= *time => return true,
+            TargetState::Refused(_) => true,
             // An unchecked target may still get requests, unless its port is obsolete and the balancer checks other ports.
-            Progress::Unchecked { admitted: false } if !report.is_new => {
+            TargetState::Unchecked { admitted: false } if !report.is_new => {
                 !self.options.settings.ports.contains(&port) && !report.coverage.ports.is_empty()
             }
             _ => return false,
         };
         match tokio::task::spawn_blocking(move || connections::usage(address)).await {
             Ok(Usage::Idle) => gets_no_requests,
-            Ok(Usage::Unknown) => self.is_gone(address).await,
+            Ok(Usage::Unknown) => self.refuses_connections(address).await,
             Ok(Usage::Busy) | Err(_) => false,
         }
     }
 
     /// Returns an error message if instances must drain separately, but a balancer's checks do not name their target.
-    fn lacks_names(&self, report: &Report) -> Option<String> {
+    fn unnamed_checks_error(&self, report: &Report) -> Option<String> {
         (self.options.needs_names && !report.coverage.unnamed.is_empty()).then(|| {
-            format!("{}, which instances_at_once needs; {SEE_SNIPPET}", name_no_target(&report.coverage))
+            format!(
+                "{}, which instances_at_once needs; {SEE_SNIPPET}",
+                describe_unnamed_checks(&report.coverage)
+            )
         })
     }
 
     /// Whether the target refuses connections.
-    async fn is_gone(&self, address: SocketAddr) -> bool {
+    async fn refuses_connections(&self, address: SocketAddr) -> bool {
         let connected =
             tokio::time::timeout(self.options.settings.interval, tokio::net::TcpStream::connect(address));
         matches!(connected.await, Ok(Err(error)) if error.kind() == std::io::ErrorKind::ConnectionRefused)
     }
 
     /// Explains why no balancer checks the target at `port`, and suggests a fix.
-    fn unchecked(&self, report: &Report, port: u16) -> String {
+    fn explain_unchecked(&self, report: &Report, port: u16) -> String {
         let Coverage { ports, unlisted, .. } = &report.coverage;
-        let (listen, interval) = (report.listen, self.options.settings.interval);
+        let listen = report.listen;
+        let interval = self.options.settings.interval;
         if report.is_new {
             WARMING_UP.to_owned()
         } else if !ports.is_empty() && !ports.contains(&port) {
@@ -156,7 +165,8 @@ impl ResponderClient {
     }
 
     pub(super) fn notices_of(&self, report: &Report) -> Vec<String> {
-        let (listen, interval) = (report.listen, self.options.settings.interval);
+        let listen = report.listen;
+        let interval = self.options.settings.interval;
         let Coverage { slow, unlisted, .. } = &report.coverage;
         let slow = slow.iter().map(|(source, observed)| {
             let observed = observed.as_secs_f64();
@@ -193,7 +203,7 @@ impl ResponderClient {
     }
 }
 
-fn attempt(verb: &str, target: &Target) -> String {
+fn describe_action(verb: &str, target: &Target) -> String {
     format!("{verb} {} at port {}", target.host, target.address.port())
 }
 
@@ -204,7 +214,7 @@ fn rejected_senders(report: &Report, listed: bool) -> Option<String> {
     (!senders.is_empty()).then(|| senders.join("; "))
 }
 
-fn name_no_target(coverage: &Coverage) -> String {
+fn describe_unnamed_checks(coverage: &Coverage) -> String {
     format!("the health checks from {} do not name their target's port", list(&coverage.unnamed))
 }
 

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, net::IpAddr, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use super::protocol::{Coverage, Progress, Settings};
+use super::protocol::{Coverage, Settings, TargetState};
 
 /// A gap of more than this many intervals is treated as an outage, not as the balancer's check interval.
 const LONGEST_GAP: u32 = 10;
@@ -12,7 +12,7 @@ const LONGEST_GAP: u32 = 10;
 const LISTED_LIMIT: usize = 1024;
 const UNLISTED_LIMIT: usize = 16;
 /// The number of gaps over which a balancer's interval is averaged.
-const AVERAGED: u32 = 8;
+const AVERAGE_WINDOW: u32 = 8;
 
 /// Identifies a series of checks. A balancer has a separate series for each target that its checks name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,8 +29,10 @@ pub(super) struct Origin {
 #[derive(Debug, Serialize, Deserialize)]
 struct Checker {
     origin: Origin,
-    first: Duration,
-    last: Duration,
+    #[serde(rename = "first")]
+    first_seen: Duration,
+    #[serde(rename = "last")]
+    last_seen: Duration,
     /// The number of gaps between checks, the latest gap, and their moving average.
     gaps: u32,
     gap: Duration,
@@ -51,32 +53,33 @@ struct Checker {
 pub(super) struct Checkers(Vec<Checker>);
 
 impl Checkers {
-    /// Records a check result. `says_up` is the balancer's view of the target before this check, if reported.
+    /// Records a check result. `reported_up` is the balancer's view of the target before this check, if reported.
     pub(super) fn record(
         &mut self,
         settings: &Settings,
-        (origin, says_up): (Origin, Option<bool>),
+        (origin, reported_up): (Origin, Option<bool>),
         failure: Option<String>,
         now: Duration,
     ) {
         let longest_gap = settings.interval * LONGEST_GAP;
-        self.0
-            .retain(|known| known.is_current(settings, now) || now.saturating_sub(known.last) <= longest_gap);
-        if let Some(known) = self.0.iter_mut().find(|known| known.origin == origin) {
-            if !known.is_current(settings, now) {
-                known.resume(now);
+        self.0.retain(|checker| {
+            checker.is_active(settings, now) || now.saturating_sub(checker.last_seen) <= longest_gap
+        });
+        if let Some(checker) = self.0.iter_mut().find(|checker| checker.origin == origin) {
+            if !checker.is_active(settings, now) {
+                checker.resume(now);
             }
-            known.add_gap(now.saturating_sub(known.last).min(longest_gap));
-            return known.answered(settings, failure, says_up, now);
+            checker.add_gap(now.saturating_sub(checker.last_seen).min(longest_gap));
+            return checker.record_result(settings, failure, reported_up, now);
         }
         if origin.listed {
-            // Its address has just been added to `from`.
-            self.0.retain(|known| known.origin.listed || known.origin.source != origin.source);
+            // Drop unlisted checkers with this address. They remain if the address has just been added to `from`.
+            self.0.retain(|checker| checker.origin.listed || checker.origin.source != origin.source);
         }
         let limit = if origin.listed { LISTED_LIMIT } else { UNLISTED_LIMIT };
-        if self.0.iter().filter(|known| known.origin.listed == origin.listed).count() < limit {
+        if self.0.iter().filter(|checker| checker.origin.listed == origin.listed).count() < limit {
             let mut new = Checker::new(origin, now);
-            new.answered(settings, failure, says_up, now);
+            new.record_result(settings, failure, reported_up, now);
             self.0.push(new);
         }
     }
@@ -88,25 +91,31 @@ impl Checkers {
         }
     }
 
-    pub(super) fn progress(&self, settings: &Settings, port: u16, admitted: bool, now: Duration) -> Progress {
-        let counts = |checker: &&Checker| checker.origin.listed && checker.covers(port);
-        let checkers: Vec<_> = self.current(settings, now).filter(counts).collect();
+    pub(super) fn progress(
+        &self,
+        settings: &Settings,
+        port: u16,
+        admitted: bool,
+        now: Duration,
+    ) -> TargetState {
+        let is_relevant = |checker: &&Checker| checker.origin.listed && checker.covers(port);
+        let checkers: Vec<_> = self.active(settings, now).filter(is_relevant).collect();
         if checkers.is_empty() {
-            return Progress::Unchecked { admitted };
+            return TargetState::Unchecked { admitted };
         }
         if !admitted {
             let since: Option<Vec<_>> = checkers.iter().map(|checker| checker.down_since).collect();
             let last = since.and_then(|since| since.into_iter().max());
-            return last.map_or(Progress::Falling, |last| Progress::Refused(now.saturating_sub(last)));
+            return last.map_or(TargetState::Falling, |last| TargetState::Refused(now.saturating_sub(last)));
         }
         let failing = checkers.iter().filter(|checker| settings.fall <= checker.streak);
         if let Some(failure) = failing.filter_map(|checker| checker.failure.clone()).next() {
-            return Progress::Unhealthy(failure);
+            return TargetState::Unhealthy(failure);
         }
         // A client that appears later, such as an operator's curl, does not take the target out of service.
         let first_up = checkers.iter().filter_map(|checker| checker.up_since).min();
-        let is_up = |up| checkers.iter().all(|checker| checker.up_since.is_some() || up < checker.first);
-        if first_up.is_some_and(is_up) { Progress::InService } else { Progress::Rising }
+        let is_up = |up| checkers.iter().all(|checker| checker.up_since.is_some() || up < checker.first_seen);
+        if first_up.is_some_and(is_up) { TargetState::InService } else { TargetState::Rising }
     }
 
     pub(super) fn coverage(&self, settings: &Settings, now: Duration) -> Coverage {
@@ -119,7 +128,7 @@ impl Checkers {
                 None => coverage.unnamed.insert(source),
             };
             let is_slow = settings.interval * 3 / 2 < checker.mean_gap.min(checker.gap);
-            if listed && AVERAGED <= checker.gaps && is_slow {
+            if listed && checker.gaps >= AVERAGE_WINDOW && is_slow {
                 coverage.slow.insert(source, checker.mean_gap);
             }
         }
@@ -133,11 +142,11 @@ impl Checkers {
 
     /// Ignores clients with fewer than three checks, which may be manual requests.
     fn regular(&self, settings: &Settings, now: Duration) -> impl Iterator<Item = &Checker> {
-        self.current(settings, now).filter(|checker| checker.gaps >= 2)
+        self.active(settings, now).filter(|checker| checker.gaps >= 2)
     }
 
-    fn current(&self, settings: &Settings, now: Duration) -> impl Iterator<Item = &Checker> {
-        self.0.iter().filter(move |checker| checker.is_current(settings, now))
+    fn active(&self, settings: &Settings, now: Duration) -> impl Iterator<Item = &Checker> {
+        self.0.iter().filter(move |checker| checker.is_active(settings, now))
     }
 }
 
@@ -145,8 +154,8 @@ impl Checker {
     fn new(origin: Origin, now: Duration) -> Self {
         Self {
             origin,
-            first: now,
-            last: now,
+            first_seen: now,
+            last_seen: now,
             gaps: 0,
             gap: Duration::ZERO,
             mean_gap: Duration::ZERO,
@@ -158,10 +167,10 @@ impl Checker {
         }
     }
 
-    /// Handles a return after an outage. A join may have ended without this balancer, so it counts as a latecomer. It may
-    /// also have restarted, and then sends requests to a draining target again.
+    /// Handles a balancer that checks again after an outage. It counts as new, because a join may have finished without
+    /// it. It may also have restarted, and then sends requests to a draining target again.
     fn resume(&mut self, now: Duration) {
-        self.first = now;
+        self.first_seen = now;
         self.streak = 0;
         self.down_since = None;
     }
@@ -171,38 +180,38 @@ impl Checker {
     }
 
     /// Whether the checker is still active. Uses a slow balancer's observed interval, so it does not expire between checks.
-    fn is_current(&self, settings: &Settings, now: Duration) -> bool {
-        let pace = settings.interval.max(self.gap).max(self.mean_gap);
-        now.saturating_sub(self.last) <= settings.silence_limit(pace)
+    fn is_active(&self, settings: &Settings, now: Duration) -> bool {
+        let interval = settings.interval.max(self.gap).max(self.mean_gap);
+        now.saturating_sub(self.last_seen) <= settings.silence_limit(interval)
     }
 
     fn add_gap(&mut self, gap: Duration) {
         self.gaps = self.gaps.saturating_add(1);
-        let weight = self.gaps.min(AVERAGED);
+        let weight = self.gaps.min(AVERAGE_WINDOW);
         (self.gap, self.mean_gap) = (gap, (self.mean_gap * (weight - 1) + gap) / weight);
     }
 
-    fn answered(
+    fn record_result(
         &mut self,
         settings: &Settings,
         failure: Option<String>,
-        says_up: Option<bool>,
+        reported_up: Option<bool>,
         now: Duration,
     ) {
         if self.streak == 0 || failure.is_some() != self.failure.is_some() {
             (self.streak, self.streak_since) = (0, now);
         }
-        (self.streak, self.failure, self.last) = (self.streak.saturating_add(1), failure, now);
+        (self.streak, self.failure, self.last_seen) = (self.streak.saturating_add(1), failure, now);
         // One check beyond the threshold shows that the balancer has acted on the results. Also require a minimum
         // duration, because several balancers behind one address would reach the count too early.
         let exceeds = |threshold: u32| {
             threshold < self.streak && settings.interval * threshold <= now.saturating_sub(self.streak_since)
         };
         if self.failure.is_none() {
-            let is_up = says_up != Some(false) && (self.up_since.is_some() || exceeds(settings.rise));
+            let is_up = reported_up != Some(false) && (self.up_since.is_some() || exceeds(settings.rise));
             (self.up_since, self.down_since) = (self.up_since.or(Some(now)).filter(|_| is_up), None);
         } else {
-            let is_down = says_up != Some(true) && exceeds(settings.fall);
+            let is_down = reported_up != Some(true) && exceeds(settings.fall);
             self.down_since = self.down_since.or(Some(now)).filter(|_| is_down);
             self.up_since = self.up_since.filter(|_| self.streak < settings.fall);
         }

@@ -20,13 +20,14 @@ use tokio::{
 
 use super::{
     SOCKET, process,
-    protocol::{self, Action, Progress, Reply, Report, Request, Settings},
+    protocol::{self, Action, Reply, Report, Request, Settings, TargetState},
 };
 use crate::{client::replace::runs_other_executable, socket::SocketPath};
 
 const LOG: &str = "responder.log";
-/// Exists from the first start of a responder beside a running service until a balancer checks that responder.
-const ADOPTING: &str = "adopting";
+/// A file that marks an adoption: the responder was first started for a service that was already running, so the
+/// balancer may still use its previous health check. Removed once the balancer checks the responder.
+const ADOPTION_MARKER: &str = "adopting";
 const CALL_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long to wait for a responder that is exiting or being replaced to release its port.
 const PORT_WAIT: Duration = Duration::from_secs(2);
@@ -52,7 +53,7 @@ pub struct Options {
     pub required: Vec<u16>,
     /// Whether instances are updated separately, which requires each check to name its target.
     pub needs_names: bool,
-    /// Whether `setup` has written the balancer, so that each address in `from` is a front host with Caddy.
+    /// Whether `setup` has configured the balancer, so that each address in `from` is a front host with Caddy.
     pub is_site: bool,
 }
 
@@ -102,10 +103,10 @@ impl ResponderClient {
         if report.listen != settings.listen {
             // Test the new address before stopping the working responder. `AddrInUse` is expected if the old and new
             // addresses share a port and either is a wildcard.
-            let is_in_the_way = report.listen.port() == settings.listen.port()
+            let addresses_overlap = report.listen.port() == settings.listen.port()
                 && [report.listen, settings.listen].iter().any(|it| it.ip().is_unspecified());
             if let Err(error) = TcpListener::bind(settings.listen).await
-                && (error.kind() != io::ErrorKind::AddrInUse || !is_in_the_way)
+                && (error.kind() != io::ErrorKind::AddrInUse || !addresses_overlap)
             {
                 return Err(Fault::new(
                     FaultKind::Transient,
@@ -114,7 +115,7 @@ impl ResponderClient {
                 ));
             }
             self.call(attempted, Action::Exit).await?;
-            self.wait_for_end().await;
+            self.wait_for_exit().await;
             self.call(attempted, Action::Report).await?;
         } else if runs_other_executable(Some(report.pid.cast_signed()), program, program) {
             // Open an idle connection first. It closes when the handover happens.
@@ -131,7 +132,7 @@ impl ResponderClient {
     pub async fn keep_running(&self) {
         let mut is_started = false;
         loop {
-            let began = Instant::now();
+            let started_at = Instant::now();
             let refreshed = async {
                 if !is_started {
                     self.start().await?;
@@ -141,7 +142,8 @@ impl ResponderClient {
             };
             let refreshed = refreshed.await;
             let silences = refreshed.iter().flat_map(|report| &report.silences);
-            // A user's own `from` may list networks that no balancer uses.
+            // Report a source that has never checked only if `setup` configured it. A `from` that the user wrote may
+            // list networks that no balancer uses.
             let expected = silences.filter(|it| it.has_checked || self.options.is_site);
             *self.silent_sources.lock().expect("no panic under this lock") =
                 expected.map(|it| it.source.clone()).collect();
@@ -157,10 +159,11 @@ impl ResponderClient {
                 notices.iter().for_each(|notice| tracing::warn!("this host {notice}"));
             }
             if is_running {
-                self.wait_for_end().await;
+                self.wait_for_exit().await;
             }
             // A responder that keeps exiting must not be started in a tight loop.
-            sleep(if is_running { RETRY_PAUSE * 5 } else { REFRESH }.saturating_sub(began.elapsed())).await;
+            sleep(if is_running { RETRY_PAUSE * 5 } else { REFRESH }.saturating_sub(started_at.elapsed()))
+                .await;
         }
     }
 
@@ -191,23 +194,23 @@ impl ResponderClient {
     }
 
     /// Sends the result of a probe that the responder cannot run itself. Delivery failures appear in the notices.
-    pub async fn probed(&self, port: u16, failure: Option<String>) {
+    pub async fn report_probe(&self, port: u16, failure: Option<String>) {
         let _ = timeout(PROBE_DELAY, self.call("pass on a probe", Action::Probed { port, failure })).await;
     }
 
-    /// Whether the balancer still sends requests by its earlier health check. Ends the adoption once it checks every target
-    /// here, so that missing checks count as an outage from then on.
+    /// Whether the balancer still routes by its previous health check. Ends the adoption once the balancer checks every
+    /// target through the responder, so that missing checks count as an outage from then on.
     pub(super) fn is_adopting(&self, report: &Report) -> bool {
         let has_balancer = !report.coverage.ports.is_empty() || !report.coverage.unnamed.is_empty();
-        if has_balancer && !report.targets.values().any(Progress::awaits_checks) {
+        if has_balancer && !report.targets.values().any(TargetState::awaits_checks) {
             self.end_adoption();
         }
-        self.options.dir.join(ADOPTING).exists()
+        self.options.dir.join(ADOPTION_MARKER).exists()
     }
 
     pub(super) fn end_adoption(&self) {
         // The file is usually gone already. After another error, the next report tries again.
-        let _ = fs::remove_file(self.options.dir.join(ADOPTING));
+        let _ = fs::remove_file(self.options.dir.join(ADOPTION_MARKER));
     }
 
     pub(super) async fn call(&self, attempted: &str, action: Action) -> Result<Report, Fault> {
@@ -235,8 +238,8 @@ impl ResponderClient {
         }
     }
 
-    /// A responder that exits or is replaced closes its sockets in no fixed order, so a request can still reach its old
-    /// listener. Such a request was never read, and goes to the successor.
+    /// Sends a request, and retries if it was never read. That happens when a responder exits or is replaced: it closes
+    /// its sockets in no fixed order, so a request can still reach the old listener. The retry goes to the successor.
     async fn exchange(&self, request: &Request) -> io::Result<Reply> {
         let mut retries = RETRIES;
         loop {
@@ -246,7 +249,7 @@ impl ResponderClient {
                 protocol::receive(&mut stream).await
             };
             match reply.await {
-                Err(error) if 0 < retries && is_unread(&error) => retries -= 1,
+                Err(error) if retries > 0 && is_unread(&error) => retries -= 1,
                 result => return result,
             }
         }
@@ -257,13 +260,14 @@ impl ResponderClient {
     }
 
     /// Waits until the responder exits or the next refresh is due.
-    async fn wait_for_end(&self) {
+    async fn wait_for_exit(&self) {
         let _ = timeout(REFRESH, closed(self.connect().await)).await;
     }
 
     async fn connect_or_start(&self) -> io::Result<UnixStream> {
         let _one_at_a_time = self.starting.lock().await;
-        let (listen, began) = (self.options.settings.listen, Instant::now());
+        let listen = self.options.settings.listen;
+        let started_at = Instant::now();
         let mut child: Option<tokio::process::Child> = None;
         loop {
             if let Ok(stream) = self.connect().await {
@@ -278,8 +282,8 @@ impl ResponderClient {
             } else {
                 match TcpListener::bind(listen).await {
                     Ok(listener) => child = Some(self.spawn(listener)?),
-                    Err(error) if error.kind() == io::ErrorKind::AddrInUse && began.elapsed() < PORT_WAIT => {
-                    }
+                    Err(error)
+                        if error.kind() == io::ErrorKind::AddrInUse && started_at.elapsed() < PORT_WAIT => {}
                     Err(error) => return Err(cannot_listen(listen, &error)),
                 }
             }
@@ -292,7 +296,7 @@ impl ResponderClient {
         let is_adopting = !dir.exists() && !self.options.settings.serving.is_empty();
         DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
         if is_adopting {
-            fs::write(dir.join(ADOPTING), "")?;
+            fs::write(dir.join(ADOPTION_MARKER), "")?;
         }
         let log =
             OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(dir.join(LOG))?;
@@ -303,7 +307,7 @@ impl ResponderClient {
     }
 }
 
-/// A Unix socket whose peer has read the request ends with EOF instead.
+/// Whether the peer closed the socket without reading the request. Had it read the request, the error would be EOF.
 fn is_unread(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset)
 }

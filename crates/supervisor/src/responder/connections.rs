@@ -24,7 +24,8 @@ pub(super) enum Usage {
 pub(super) fn usage(target: SocketAddr) -> Usage {
     let tables =
         ["tcp", "tcp6"].into_iter().filter_map(|name| File::open(format!("/proc/self/net/{name}")).ok());
-    let (mut usage, mut wildcard) = (Usage::Unknown, false);
+    let mut usage = Usage::Unknown;
+    let mut wildcard = false;
     for line in tables.flat_map(|table| BufReader::new(table).lines().map_while(Result::ok)) {
         let mut fields = line.split_ascii_whitespace();
         let (Some(local), Some(state)) = (fields.nth(1).and_then(crate::table_address), fields.nth(1)) else {

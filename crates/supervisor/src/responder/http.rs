@@ -60,22 +60,23 @@ impl Shared {
         };
         let Ok(local) = stream.local_addr() else { return };
         let source = peer.ip().to_canonical();
-        let listed = self.state().settings.counts(source, local.ip().to_canonical());
+        let listed = self.state().settings.is_listed(source, local.ip().to_canonical());
         let limit = if listed { &self.listed } else { &self.unlisted };
         let Ok(permit) = limit.clone().try_acquire_owned() else { return };
         while checks.try_join_next().is_some() {}
         let shared = self.clone();
         checks.spawn(async move {
             if let Err(cause) = shared.serve(stream, source, listed).await {
-                shared.state().rejected(Rejection { source, listed, cause: cause.to_string() });
+                shared.state().record_rejection(Rejection { source, listed, cause: cause.to_string() });
             }
             drop(permit);
         });
     }
 
-    /// Answers the connection's request, or returns why there is none.
+    /// Answers the connection's request. Returns the cause if the connection carries no valid request.
     async fn serve(&self, mut stream: TcpStream, source: IpAddr, listed: bool) -> Result<(), Cause> {
-        let (began, (mut reader, writer)) = (Instant::now(), stream.split());
+        let began = Instant::now();
+        let (mut reader, writer) = stream.split();
         let first_bytes = timeout(HEADER_TIMEOUT, proxy_header::skip(&mut reader))
             .await
             .map_err(|_| Cause::NoRequest)??;
@@ -126,15 +127,17 @@ fn identify(source: IpAddr, listed: bool, headers: &HeaderMap) -> (Origin, Optio
     let haproxy = header("x-haproxy-server-state").unwrap_or_default();
     let field = |key: &str| haproxy.split(';').find_map(|field| field.trim().strip_prefix(key));
     let target = header("target").and_then(|target| target.rsplit(':').next());
-    // Caddy before 2.9 sends the same headers to all targets, except for `Host`. `Targets` gives the port for each value of that.
+    // Caddy before 2.9 sends the same headers to all targets, except for `Host`. So a `Targets` header maps each
+    // `Host` value to its target's port.
     let by_host = || {
         let (host, _) = header("host")?.rsplit_once(':')?;
         header("targets")?.split(' ').find_map(|entry| entry.strip_prefix(host)?.strip_prefix('='))
     };
     let port = target.or_else(by_host).or_else(|| field("port=")).and_then(|port| port.trim().parse().ok());
-    let says_up = [("UP", true), ("DOWN", false)].into_iter().find(|(word, _)| haproxy.starts_with(word));
+    let reported_up =
+        [("UP", true), ("DOWN", false)].into_iter().find(|(prefix, _)| haproxy.starts_with(prefix));
     let name = field("name=").unwrap_or_default().chars().take(NAME_LIMIT).collect();
-    (Origin { source, listed, name, port }, says_up.map(|(_, up)| up))
+    (Origin { source, listed, name, port }, reported_up.map(|(_, up)| up))
 }
 
 #[cfg(test)]
@@ -173,8 +176,8 @@ mod tests {
             ("Host", "10.0.0.1:8079", (None, "", None)),
         ] {
             let headers = HeaderMap::from_iter([(header.parse().unwrap(), value.parse().unwrap())]);
-            let (origin, says_up) = identify([10, 0, 0, 9].into(), true, &headers);
-            assert_eq!((origin.port, origin.name.as_str(), says_up), expected, "{value}");
+            let (origin, reported_up) = identify([10, 0, 0, 9].into(), true, &headers);
+            assert_eq!((origin.port, origin.name.as_str(), reported_up), expected, "{value}");
         }
     }
 }

@@ -55,7 +55,8 @@ async fn serve(dir: &Path) -> io::Result<()> {
     let handed_over = std::env::var(HANDOVER).ok().and_then(|state| serde_json::from_str(&state).ok());
     let mut shared = handed_over.map(Shared::new);
     let (sender, mut requests) = mpsc::unbounded_channel();
-    let (mut checks, mut retirement) = (JoinSet::new(), interval(RETIREMENT_POLL));
+    let mut checks = JoinSet::new();
+    let mut retirement = interval(RETIREMENT_POLL);
     loop {
         let accept = async {
             match &shared {
@@ -115,7 +116,7 @@ fn apply(state: &mut State, action: &Action) -> Reply {
         Action::Admit(port) => state.admit(*port),
         Action::Drain(port) => state.drain(*port)?,
         Action::Forget(port) => state.forget(*port),
-        Action::Probed { port, failure } => state.probed(*port, failure.clone()),
+        Action::Probed { port, failure } => state.record_probe(*port, failure.clone()),
         Action::Report | Action::Replace(_) | Action::Exit => (),
     }
     state.save();

@@ -41,7 +41,7 @@ pub struct Settings {
 
 impl Settings {
     /// Whether to count checks from `source` that arrive at the local address `local`.
-    pub(super) fn counts(&self, source: IpAddr, local: IpAddr) -> bool {
+    pub(super) fn is_listed(&self, source: IpAddr, local: IpAddr) -> bool {
         if self.from.is_empty() {
             source.is_loopback() || source == local
         } else {
@@ -53,7 +53,7 @@ impl Settings {
 
     /// The time without a check after which a balancer with this interval counts as gone.
     pub(super) fn silence_limit(&self, interval: Duration) -> Duration {
-        // A balancer that stalls for a moment still sends requests afterwards, however fast its checks are.
+        // Even with very frequent checks, a short stall must not count as gone: the balancer sends requests afterwards.
         const MINIMUM: Duration = Duration::from_secs(8);
         (interval * (self.fall + 1).max(4)).max(MINIMUM)
     }
@@ -103,17 +103,17 @@ pub(super) struct Report {
     /// The responder started too recently to have counted a balancer's checks.
     pub(super) is_new: bool,
     /// The targets that are admitted or draining, by port.
-    pub(super) targets: BTreeMap<u16, Progress>,
+    pub(super) targets: BTreeMap<u16, TargetState>,
     pub(super) coverage: Coverage,
     #[serde(default)]
     pub(super) rejections: Vec<Rejection>,
     #[serde(default)]
-    pub(super) silences: Vec<Silence>,
+    pub(super) silences: Vec<SilentSource>,
 }
 
-/// An entry of `from` that sends no checks.
+/// An entry of [`Settings::from`] that sends no checks.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Silence {
+pub(super) struct SilentSource {
     pub(super) source: String,
     /// Whether it has ever checked this responder regularly.
     pub(super) has_checked: bool,
@@ -132,7 +132,7 @@ pub(super) struct Rejection {
 /// The state of a target, as inferred from the checks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Progress {
+pub(super) enum TargetState {
     /// No balancer checks the target.
     Unchecked {
         admitted: bool,
@@ -148,7 +148,7 @@ pub(super) enum Progress {
     Refused(Duration),
 }
 
-impl Progress {
+impl TargetState {
     /// Whether the target is admitted, but has not been checked often enough.
     pub(super) fn awaits_checks(&self) -> bool {
         matches!(self, Self::Unchecked { admitted: true } | Self::Rising)

@@ -48,15 +48,18 @@ pub(super) struct Rejections(BTreeMap<IpAddr, (Rejection, Duration)>);
 impl Rejections {
     pub(super) fn record(&mut self, settings: &Settings, rejection: Rejection, now: Duration) {
         self.0.retain(|source, (_, expires)| now < *expires && *source != rejection.source);
-        if self.0.values().filter(|(known, _)| known.listed == rejection.listed).count() < SENDERS_LIMIT {
+        if self.0.values().filter(|(existing, _)| existing.listed == rejection.listed).count() < SENDERS_LIMIT
+        {
             let lifetime = MIN_LIFETIME.max(settings.silence_limit(settings.interval));
             self.0.insert(rejection.source, (rejection, now + lifetime));
         }
     }
 
-    /// A balancer that sends valid checks still closes a connection unused now and then, as in a reload.
-    pub(super) fn forget_empty(&mut self, source: IpAddr) {
-        self.0.retain(|sender, (known, _)| *sender != source || known.cause != Cause::NoRequest.to_string());
+    /// Drops a `NoRequest` rejection. Even a working balancer sometimes closes a connection unused, as during a reload.
+    pub(super) fn clear_no_request(&mut self, source: IpAddr) {
+        self.0.retain(|sender, (existing, _)| {
+            *sender != source || existing.cause != Cause::NoRequest.to_string()
+        });
     }
 
     pub(super) fn recent(&self, now: Duration) -> Vec<Rejection> {
@@ -81,27 +84,27 @@ mod tests {
             rise: 2,
             from: Vec::new(),
         };
-        let from =
+        let rejection =
             |source: [u8; 4], listed| Rejection { source: source.into(), listed, cause: String::new() };
         let mut rejections = Rejections::default();
         let later = Duration::from_secs(1);
         for last in 0..=255 {
-            rejections.record(&settings, from([192, 0, 2, last], false), Duration::ZERO);
+            rejections.record(&settings, rejection([192, 0, 2, last], false), Duration::ZERO);
         }
-        rejections.record(&settings, from([10, 0, 0, 9], true), later);
+        rejections.record(&settings, rejection([10, 0, 0, 9], true), later);
         assert_eq!(rejections.recent(later).len(), SENDERS_LIMIT + 1);
-        assert_eq!(rejections.recent(MIN_LIFETIME), [from([10, 0, 0, 9], true)]);
+        assert_eq!(rejections.recent(MIN_LIFETIME), [rejection([10, 0, 0, 9], true)]);
         assert_eq!(rejections.recent(MIN_LIFETIME + later), []);
     }
 
     #[test]
     fn valid_check_clears_only_an_empty_connection() {
         let source = IpAddr::from([10, 0, 0, 9]);
-        for (cause, left) in [(Cause::NoRequest, 0), (Cause::Tls, 1)] {
+        for (cause, remaining) in [(Cause::NoRequest, 0), (Cause::Tls, 1)] {
             let rejection = Rejection { source, listed: true, cause: cause.to_string() };
             let mut rejections = Rejections([(source, (rejection, MIN_LIFETIME))].into());
-            rejections.forget_empty(source);
-            assert_eq!(rejections.recent(Duration::ZERO).len(), left);
+            rejections.clear_no_request(source);
+            assert_eq!(rejections.recent(Duration::ZERO).len(), remaining);
         }
     }
 }

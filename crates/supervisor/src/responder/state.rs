@@ -15,7 +15,7 @@ use super::{
     checkers::{Checkers, Origin},
     protocol::{Failure, Rejection, Report, Settings},
     rejections::Rejections,
-    silences::Silences,
+    silent_sources::SilenceTracker,
 };
 
 const TARGETS_FILE: &str = "targets.json";
@@ -49,7 +49,7 @@ pub(super) struct State {
     #[serde(default)]
     rejections: Rejections,
     #[serde(default)]
-    silences: Silences,
+    silences: SilenceTracker,
     /// The agent's failed probes, by port, with their time.
     failures: BTreeMap<u16, (String, Duration)>,
 }
@@ -62,7 +62,9 @@ fn now() -> Duration {
 impl State {
     pub(super) fn open(dir: &Path, listen: SocketAddr, settings: Settings) -> Self {
         let stored = fs::read(dir.join(TARGETS_FILE)).and_then(|text| Ok(serde_json::from_slice(&text)?));
-        let (dir, started, checkers) = (dir.to_owned(), now(), Checkers::default());
+        let dir = dir.to_owned();
+        let started = now();
+        let checkers = Checkers::default();
         let mut state = Self {
             settings,
             dir,
@@ -72,7 +74,7 @@ impl State {
             is_unsaved: false,
             checkers,
             rejections: Rejections::default(),
-            silences: Silences::default(),
+            silences: SilenceTracker::default(),
             failures: BTreeMap::new(),
         };
         match stored {
@@ -103,8 +105,9 @@ impl State {
     pub(super) fn drain(&mut self, port: u16) -> Result<(), Failure> {
         let mut targets = self.targets.clone();
         // Also drain ports that are no longer configured, because no later request will refer to them.
-        let leaving =
-            targets.iter_mut().filter(|(known, _)| **known == port || !self.settings.ports.contains(known));
+        let leaving = targets
+            .iter_mut()
+            .filter(|(target_port, _)| **target_port == port || !self.settings.ports.contains(target_port));
         leaving.for_each(|(_, admission)| *admission = Admission::Draining);
         if targets != self.targets {
             self.store(&targets).map_err(|error| Failure {
@@ -126,7 +129,7 @@ impl State {
         }
     }
 
-    pub(super) fn probed(&mut self, port: u16, failure: Option<String>) {
+    pub(super) fn record_probe(&mut self, port: u16, failure: Option<String>) {
         let is_same_probe =
             self.targets.get(&port) == Some(&Admission::Admitted { probe: self.settings.probe.clone() });
         match failure.filter(|_| is_same_probe) {
@@ -144,7 +147,7 @@ impl State {
             _ => None,
         };
         let mut admitted: BTreeMap<_, _> = self.targets.iter().filter_map(with_probe).collect();
-        // A reboot may have moved the service to other ports without a drain.
+        // Once a configured port is admitted, ignore the others: a reboot may have moved the service without a drain.
         if admitted.keys().any(|port| self.settings.ports.contains(port)) {
             admitted.retain(|port, _| self.settings.ports.contains(port));
         }
@@ -158,12 +161,14 @@ impl State {
         checker: (Origin, Option<bool>),
         probed: &BTreeMap<u16, Result<(), String>>,
     ) -> bool {
-        let (now, ports) = (now(), self.admitted(checker.0.port));
+        let now = now();
+        let ports = self.admitted(checker.0.port);
         let lifetime =
             self.settings.probe.as_ref().map_or(Duration::ZERO, ProbeSpec::timeout) + FAILURE_GRACE;
-        let of_agent = |port| self.failures.get(port).filter(|(_, at)| now.saturating_sub(*at) < lifetime);
+        let agent_failure =
+            |port| self.failures.get(port).filter(|(_, at)| now.saturating_sub(*at) < lifetime);
         let failure_of = |port| match probed.get(port) {
-            Some(Ok(())) => of_agent(port).map(|(failure, _)| failure.clone()),
+            Some(Ok(())) => agent_failure(port).map(|(failure, _)| failure.clone()),
             Some(Err(failure)) => Some(failure.clone()),
             None => Some("it has not been probed yet".to_owned()),
         };
@@ -173,17 +178,18 @@ impl State {
             ports.keys().find_map(failure_of)
         };
         let passes = failure.is_none();
-        self.rejections.forget_empty(checker.0.source);
+        self.rejections.clear_no_request(checker.0.source);
         self.checkers.record(&self.settings, checker, failure, now);
         passes
     }
 
-    pub(super) fn rejected(&mut self, rejection: Rejection) {
+    pub(super) fn record_rejection(&mut self, rejection: Rejection) {
         self.rejections.record(&self.settings, rejection, now());
     }
 
     pub(super) fn report(&mut self) -> Report {
-        let (settings, now) = (&self.settings, now());
+        let settings = &self.settings;
+        let now = now();
         let progress = |(port, admission): (&u16, &Admission)| {
             (*port, self.checkers.progress(settings, *port, *admission != Admission::Draining, now))
         };

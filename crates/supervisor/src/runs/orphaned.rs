@@ -24,7 +24,8 @@ impl Run {
         self.kill(&record).and(saved)
     }
 
-    /// Whether a job has processes, recorded or not. They all inherit the lock on its output.
+    /// Whether a job still has processes, even unrecorded ones. Tests the lock on its output file, which they all
+    /// inherit.
     pub(super) fn has_job_processes(&self, record: &Record) -> io::Result<bool> {
         if record.about.job.is_none() || !self.output_file().try_exists()? {
             return Ok(false);

@@ -10,7 +10,7 @@ use std::{
 
 use tokio::{process::Child, time::timeout};
 
-use super::{About, Attachment, Modes, Record, Request, Run, streams};
+use super::{Attachment, Modes, Record, Request, Run, RunInfo, streams};
 use crate::{client::spawn::isolated, processes};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -24,7 +24,7 @@ impl Run {
     pub async fn start(
         &self,
         keeper: &Path,
-        about: About,
+        about: RunInfo,
         request: &Request,
         modes: &Modes,
     ) -> io::Result<Option<Attachment>> {

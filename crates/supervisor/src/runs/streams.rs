@@ -49,7 +49,7 @@ impl Stream {
         });
         let length = read.await?;
         chunk.truncate(length);
-        Ok((0 < length).then_some(chunk))
+        Ok((length > 0).then_some(chunk))
     }
 
     /// Writes all of `bytes`.
@@ -83,8 +83,9 @@ pub(super) fn open(mode: Mode, modes: &Modes, log: &Path) -> io::Result<([Stdio;
             Ok(([Stdio::null(), log.try_clone()?.into(), log.into()], None))
         }
         Mode::Pipes => {
-            let ((stdin, input), (output, stdout), (errors, stderr)) =
-                (io::pipe()?, io::pipe()?, io::pipe()?);
+            let (stdin, input) = io::pipe()?;
+            let (output, stdout) = io::pipe()?;
+            let (errors, stderr) = io::pipe()?;
             let ends = Attachment {
                 input: Stream::new(input)?,
                 output: Stream::new(output)?,

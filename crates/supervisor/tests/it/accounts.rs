@@ -9,7 +9,7 @@ use ports::{
 };
 use supervisor::KeeperClient;
 
-use crate::world::{GRACE, World, fence, options, pid, skipped};
+use crate::world::{GRACE, World, fence, options, pid, report_skip};
 
 /// A uid that is unassigned on any system.
 const OTHER_UID: u32 = 3_999_999;
@@ -21,7 +21,7 @@ fn other_account() -> Account {
 fn is_root() -> bool {
     let root = rustix::process::geteuid().is_root();
     if !root {
-        skipped("only root can run a service as another user");
+        report_skip("only root can run a service as another user");
     }
     root
 }
@@ -30,12 +30,12 @@ fn set_mode(path: &Path, mode: u32) {
     fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
 }
 
-fn permanent_fault_message(refused: &SupervisorError) -> String {
+fn permanent_fault_message(error: &SupervisorError) -> String {
     assert!(
-        matches!(refused, SupervisorError::Fault(fault) if fault.kind == FaultKind::Permanent),
-        "{refused:?}"
+        matches!(error, SupervisorError::Fault(fault) if fault.kind == FaultKind::Permanent),
+        "{error:?}"
     );
-    Chain(refused).to_string()
+    Chain(error).to_string()
 }
 
 #[tokio::test]
@@ -48,7 +48,7 @@ async fn other_user_has_one_group_and_can_reopen_stderr() {
     set_mode(world.root(), 0o777);
     let serve = world.script("serve", "id -u; id -g; id -G; echo again >> /dev/stderr; exit 3");
     let mut launch = world.launch(5, "a", &serve);
-    launch.manner.account = Some(other_account());
+    launch.options.account = Some(other_account());
     world.client.start(&launch).await.unwrap();
     let exited =
         world.wait_for_process("the exit", |process| matches!(process, Process::Exited { .. })).await;
@@ -66,7 +66,7 @@ async fn other_users_service_is_adopted_and_stopped() {
     let world = World::new();
     set_mode(world.root(), 0o777);
     let mut launch = world.launch(5, "a", &world.script("serve", "exec sleep 1000"));
-    launch.manner.account = Some(other_account());
+    launch.options.account = Some(other_account());
     let first = world.client.start(&launch).await.unwrap();
     world.kill_keeper(rustix::process::Signal::KILL).await;
     assert_eq!(pid(&world.client.observe().await.unwrap()), pid(&first));
@@ -83,14 +83,15 @@ async fn inaccessible_directory_is_a_host_fault() {
     set_mode(world.root(), 0o700);
     let serve = world.script("serve", "exit 0");
     let mut launch = world.launch(5, "a", &serve);
-    launch.manner.account = Some(other_account());
+    launch.options.account = Some(other_account());
     let message = permanent_fault_message(&world.client.start(&launch).await.unwrap_err());
-    let wanted =
+    let expected =
         format!("user stranger ({OTHER_UID}:{}) may not enter {}", OTHER_UID + 1, world.root().display());
-    assert!(message.contains(&wanted) && message.contains("mode 700"), "{message}");
-    // With a held socket, the keeper spawns a shell first, and that spawn would succeed.
+    assert!(message.contains(&expected) && message.contains("mode 700"), "{message}");
+    // With socket activation the keeper spawns a wrapper shell, which succeeds even if the program is inaccessible.
+    // The same fault must still be reported.
     launch.working_directory = "/".into();
-    launch.manner.socket = Some(([127, 0, 0, 1], 0).into());
+    launch.options.socket = Some(([127, 0, 0, 1], 0).into());
     assert_eq!(permanent_fault_message(&world.client.start(&launch).await.unwrap_err()), message);
     assert_eq!(world.client.observe().await.unwrap().process, Process::Stopped);
 }
@@ -108,14 +109,14 @@ async fn switching_user_requires_root() {
         options.keeper_command.splice(0..0, args.map(OsString::from));
     }
     let mut launch = world.launch(5, "a", &world.script("serve", "exit 0"));
-    launch.manner.account = Some(other_account());
+    launch.options.account = Some(other_account());
     let message = permanent_fault_message(&KeeperClient::new(options).start(&launch).await.unwrap_err());
     assert!(message.contains("only an agent that runs as root"), "{message}");
 }
 
-fn with_files(world: &World, launch: &mut Launch, files: &[(&str, bool)]) {
+fn set_environment_files(world: &World, launch: &mut Launch, files: &[(&str, bool)]) {
     let file = |&(name, optional): &(&str, bool)| EnvironmentFile { path: world.root().join(name), optional };
-    launch.manner.environment_files = files.iter().map(file).collect();
+    launch.options.environment_files = files.iter().map(file).collect();
 }
 
 #[tokio::test]
@@ -124,7 +125,7 @@ async fn environment_files_are_validated_at_each_start() {
     let serve = world.script("serve", "echo \"$ONE $TWO $SAID\"; exit 1");
     let mut launch = world.launch(5, "a", &serve);
     launch.environment.insert("SAID".to_owned(), "by the configuration".to_owned());
-    with_files(&world, &mut launch, &[("one.env", false), ("two.env", true)]);
+    set_environment_files(&world, &mut launch, &[("one.env", false), ("two.env", true)]);
     let message = permanent_fault_message(&world.client.start(&launch).await.unwrap_err());
     assert!(message.contains("one.env: No such file"), "{message}");
     fs::write(world.root().join("one.env"), "ONE=1\nTWO\n").unwrap();

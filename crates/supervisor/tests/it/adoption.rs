@@ -22,8 +22,8 @@ pub(crate) fn run_agent(root: &Path) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let launch = world::launch(root, 5, "a", &root.join("serve"));
-        let started = world::client(root).start(&launch).await.unwrap();
-        fs::write(root.join("agent-started"), format!("{}\n", pid(&started))).unwrap();
+        let observation = world::client(root).start(&launch).await.unwrap();
+        fs::write(root.join("agent-started"), format!("{}\n", pid(&observation))).unwrap();
         std::future::pending::<()>().await;
     });
 }
@@ -39,18 +39,18 @@ async fn service_survives_kill_of_agent_process_group() {
         .stdout(Stdio::null())
         .spawn()
         .unwrap();
-    let started: u32 = world.wait_for_file("agent-started").await.trim().parse().unwrap();
-    let keeper = world.keeper();
+    let service_pid: u32 = world.wait_for_file("agent-started").await.trim().parse().unwrap();
+    let keeper = world.keeper_pid();
     let group = Pid::from_raw(agent.id().cast_signed()).unwrap();
     rustix::process::kill_process_group(group, Signal::KILL).unwrap();
     agent.wait().unwrap();
-    let now = world.client.observe().await.unwrap();
-    assert_eq!(pid(&now), started);
-    assert_eq!(world.keeper(), keeper, "keeper should survive");
-    assert!(is_alive(started));
+    let observation = world.client.observe().await.unwrap();
+    assert_eq!(pid(&observation), service_pid);
+    assert_eq!(world.keeper_pid(), keeper, "keeper should survive");
+    assert!(is_alive(service_pid));
     // Repeating the start under the same grant is a no-op.
     let again = world.client.start(&world.launch(5, "a", &world.root().join("serve"))).await.unwrap();
-    assert_eq!(again, now);
+    assert_eq!(again, observation);
 }
 
 #[tokio::test]
@@ -62,10 +62,10 @@ async fn next_keeper_adopts_service_after_sigkill() {
     assert!(is_alive(pid(&first)));
     let adopted = world.client.observe().await.unwrap();
     assert_eq!(adopted.process, first.process);
-    assert!(adopted.change > first.change, "a new keeper counts as a change");
+    assert!(adopted.change_count > first.change_count, "a new keeper counts as a change");
     // The fence outlived the keeper.
-    let refused = world.client.start(&world.launch(4, "a", &serve)).await.unwrap_err();
-    assert!(matches!(refused, SupervisorError::Stale { .. }), "{refused:?}");
+    let error = world.client.start(&world.launch(4, "a", &serve)).await.unwrap_err();
+    assert!(matches!(error, SupervisorError::Stale { .. }), "{error:?}");
     // The exit of an adopted process is detected, but its status is unknown.
     kill(pid(&first), Signal::KILL);
     let exited =
@@ -77,20 +77,23 @@ async fn next_keeper_adopts_service_after_sigkill() {
 async fn exit_without_keeper_is_unknown_and_restartable() {
     let world = World::new();
     let serve = world.script("serve", SLEEP_SCRIPT);
-    for (revision, keep) in [(5, false), (6, true)] {
+    for (revision, auto_restart) in [(5, false), (6, true)] {
         let first = world.client.start(&world.launch(revision, "a", &serve)).await.unwrap();
-        world.client.keep_running(fence(revision), keep).await.unwrap();
+        world.client.keep_running(fence(revision), auto_restart).await.unwrap();
         world.kill_keeper(Signal::KILL).await;
         kill(pid(&first), Signal::KILL);
         wait_until_gone(pid(&first)).await;
-        if keep {
+        if auto_restart {
             let next = world
                 .wait_for_process("the restart", |p| matches!(p, Process::Running { restarts: 1, .. }))
                 .await;
             assert_ne!(pid(&next), pid(&first));
         } else {
-            let now = world.client.observe().await.unwrap();
-            assert!(matches!(now.process, Process::Exited { exit: Exit::Unknown, .. }), "{now:?}");
+            let observation = world.client.observe().await.unwrap();
+            assert!(
+                matches!(observation.process, Process::Exited { exit: Exit::Unknown, .. }),
+                "{observation:?}"
+            );
         }
     }
 }
@@ -101,7 +104,7 @@ async fn wait_for_change_survives_keeper_death() {
     let serve = world.script("serve", SLEEP_SCRIPT);
     let first = world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
     let client = world.client.clone();
-    let waiting = tokio::spawn(async move { client.changed(first.change).await });
+    let waiting = tokio::spawn(async move { client.changed(first.change_count).await });
     world.kill_keeper(Signal::KILL).await;
     let next = waiting.await.unwrap().unwrap();
     assert_eq!(next.process, first.process);
@@ -128,7 +131,7 @@ async fn stopping_adopted_service_kills_descendants() {
     world.kill_keeper(Signal::KILL).await;
     world.client.stop(fence(5), std::time::Duration::from_millis(100)).await.unwrap();
     assert!(!is_alive(pid(&first)));
-    assert_eq!(world.programs(), [] as [u32; 0]);
+    assert_eq!(world.program_pids(), [] as [u32; 0]);
 }
 
 #[tokio::test]
@@ -138,11 +141,11 @@ async fn shutting_down_leaves_nothing_behind() {
     let first = world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
     world.client.keep_running(fence(5), true).await.unwrap();
     world.client.migrate(&world.launch(5, "a", &serve)).await.unwrap();
-    let keeper = world.keeper();
+    let keeper = world.keeper_pid();
     world.client.shut_down(GRACE).await.unwrap();
     wait_until_gone(keeper).await;
     assert!(!is_alive(pid(&first)));
-    assert_eq!(world.programs(), [] as [u32; 0]);
+    assert_eq!(world.program_pids(), [] as [u32; 0]);
     assert_eq!(world.client.observe().await.unwrap().process, Process::Stopped);
 }
 
@@ -151,25 +154,25 @@ async fn only_idle_keeper_can_be_retired() {
     let world = World::new();
     let serve = world.script("serve", SLEEP_SCRIPT);
     world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
-    let refused = world.client.retire().await.unwrap_err();
-    assert!(matches!(refused, SupervisorError::Occupied { .. }), "{refused:?}");
+    let error = world.client.retire().await.unwrap_err();
+    assert!(matches!(error, SupervisorError::Occupied { .. }), "{error:?}");
     world.client.stop(fence(5), GRACE).await.unwrap();
-    let old = world.keeper();
+    let old = world.keeper_pid();
     world.client.retire().await.unwrap();
     wait_until_gone(old).await;
     // A start replaces an idle keeper only if the client expects a different executable.
     let mut options = world::options(&world.dir());
     options.program = Some("/bin/sh".into());
     world.client.observe().await.unwrap();
-    let old = world.keeper();
+    let old = world.keeper_pid();
     let client = supervisor::KeeperClient::new(options.clone());
     client.start(&world.launch(6, "a", &serve)).await.unwrap();
-    let new = world.keeper();
+    let new = world.keeper_pid();
     assert_ne!(new, old);
     client.start(&world.launch(6, "a", &serve)).await.unwrap();
-    assert_eq!(world.keeper(), new, "busy keeper should not be replaced");
+    assert_eq!(world.keeper_pid(), new, "busy keeper should not be replaced");
     client.stop(fence(6), GRACE).await.unwrap();
     options.program = Some(std::env::current_exe().unwrap());
     supervisor::KeeperClient::new(options).start(&world.launch(7, "a", &serve)).await.unwrap();
-    assert_eq!(world.keeper(), new, "up-to-date keeper should not be replaced");
+    assert_eq!(world.keeper_pid(), new, "up-to-date keeper should not be replaced");
 }

@@ -5,7 +5,7 @@ use std::{fs, path::PathBuf};
 use ports::{Supervisor, supervisor::Process};
 use rustix::process::Signal;
 
-use crate::world::{GRACE, World, fence, is_alive, pid, skipped};
+use crate::world::{GRACE, World, fence, is_alive, pid, report_skip};
 
 /// A temporary cgroup under the root cgroup.
 struct TestCgroup(PathBuf);
@@ -17,14 +17,14 @@ impl TestCgroup {
             mounts.lines().find(|line| line.contains(" - cgroup2 ")).and_then(|line| line.split(' ').nth(4));
         let name = world.root().file_name().unwrap().to_str().unwrap();
         let Some(mount) = mount else {
-            skipped("this system does not have cgroup v2");
+            report_skip("this system does not have cgroup v2");
             return None;
         };
         let dir = PathBuf::from(mount).join(format!("deployinator-test-{name}"));
         match fs::create_dir(&dir) {
             Ok(()) => Some(Self(dir)),
             Err(error) => {
-                skipped(&format!("make {}: {error}", dir.display()));
+                report_skip(&format!("make {}: {error}", dir.display()));
                 None
             }
         }
@@ -46,8 +46,8 @@ impl Drop for TestCgroup {
 }
 
 fn cgroup(pid: u32) -> String {
-    let own = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap();
-    own.lines().find_map(|line| line.strip_prefix("0::")).unwrap().to_owned()
+    let contents = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap();
+    contents.lines().find_map(|line| line.strip_prefix("0::")).unwrap().to_owned()
 }
 
 #[tokio::test]
@@ -56,17 +56,18 @@ async fn service_starts_in_own_cgroup_without_keeper() {
     let world = World::new();
     let Some(parent) = TestCgroup::new(&world) else { return };
     world.client.observe().await.unwrap();
-    let home = cgroup(world.keeper());
+    let keeper_cgroup = cgroup(world.keeper_pid());
+    // The file `born` records the cgroup in which the service starts.
     let serve = world.script("serve", "cat /proc/self/cgroup > born; exec sleep 1000");
     let mut launch = world.launch(5, "a", &serve);
-    launch.manner.cgroup = Some(parent.0.clone());
-    let now = world.client.start(&launch).await.unwrap();
+    launch.options.cgroup = Some(parent.0.clone());
+    let observation = world.client.start(&launch).await.unwrap();
     let [group] = &parent.groups()[..] else { panic!("{:?}", parent.groups()) };
     let name = group.file_name().unwrap().to_str().unwrap();
     assert!(name.starts_with("web-") && name.ends_with("-serve"), "{name}");
-    assert!(cgroup(pid(&now)).ends_with(name));
+    assert!(cgroup(pid(&observation)).ends_with(name));
     assert!(world.wait_for_file("born").await.contains(name), "must apply from the start");
-    assert_eq!(cgroup(world.keeper()), home);
+    assert_eq!(cgroup(world.keeper_pid()), keeper_cgroup);
     world.client.stop(fence(5), GRACE).await.unwrap();
     assert_eq!(parent.groups(), [] as [PathBuf; 0], "stop should remove the cgroup");
 }
@@ -79,13 +80,13 @@ async fn stop_kills_orphans_from_earlier_keeper() {
     // After the keeper dies, only the cgroup can identify an orphan in its own session.
     let serve = world.script("serve", "(setsid sleep 1000 &)\nexec sleep 1000");
     let mut launch = world.launch(5, "a", &serve);
-    launch.manner.cgroup = Some(parent.0.clone());
+    launch.options.cgroup = Some(parent.0.clone());
     world.client.start(&launch).await.unwrap();
     let sleepers = world.wait_for_sleepers(2).await;
     world.kill_keeper(Signal::KILL).await;
     let stopped = world.client.stop(fence(5), GRACE).await.unwrap();
     assert_eq!(stopped.process, Process::Stopped);
-    assert!(!sleepers.iter().any(|&pid| is_alive(pid)), "{:?}", world.programs());
+    assert!(!sleepers.iter().any(|&pid| is_alive(pid)), "{:?}", world.program_pids());
     assert_eq!(parent.groups(), [] as [PathBuf; 0]);
 }
 
@@ -98,11 +99,11 @@ async fn unenforceable_limit_fails_before_start() {
     // The parent enables no controllers for its children, regardless of what the system supports.
     let without_controllers = TestCgroup(parent.0.join("inner"));
     fs::create_dir(&without_controllers.0).unwrap();
-    launch.manner.cgroup = Some(without_controllers.0.clone());
-    launch.manner.limits.memory_bytes = Some(1 << 30);
-    let refused = world.client.start(&launch).await.unwrap_err();
-    let message = ports::fault::Chain(&refused).to_string();
+    launch.options.cgroup = Some(without_controllers.0.clone());
+    launch.options.limits.memory_bytes = Some(1 << 30);
+    let error = world.client.start(&launch).await.unwrap_err();
+    let message = ports::fault::Chain(&error).to_string();
     assert!(message.contains("memory.max"), "{message}");
     assert_eq!(world.client.observe().await.unwrap().process, Process::Stopped);
-    assert_eq!(world.programs(), [] as [u32; 0]);
+    assert_eq!(world.program_pids(), [] as [u32; 0]);
 }

@@ -6,7 +6,7 @@ use ports::Supervisor;
 use rustix::process::Signal;
 use supervisor::KeeperClient;
 
-use crate::world::{self, World, pid, until};
+use crate::world::{self, World, pid, poll_until};
 
 /// A command prefix that ignores and blocks signals, and raises the OOM score and the nice value.
 const DIRTY_PARENT: [&str; 6] = [
@@ -41,7 +41,7 @@ fn assert_default_settings(pid: u32) {
     if rustix::process::geteuid().is_root() {
         assert_eq!(nice(pid), "0");
     } else {
-        world::skipped("only root can lower a nice value");
+        world::report_skip("only root can lower a nice value");
     }
 }
 
@@ -58,10 +58,10 @@ async fn service_does_not_inherit_process_settings() {
     // The same holds after an automatic restart.
     client.keep_running(world::fence(5), true).await.unwrap();
     world::kill(pid(&first), Signal::KILL);
-    let again = until("the service to be started again", || {
-        world.programs().into_iter().find(|found| *found != pid(&first))
+    let restarted = poll_until("the service to be started again", || {
+        world.program_pids().into_iter().find(|found| *found != pid(&first))
     })
     .await;
     world.wait_for_sleepers(1).await;
-    assert_default_settings(again);
+    assert_default_settings(restarted);
 }

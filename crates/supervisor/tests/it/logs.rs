@@ -8,7 +8,7 @@ use ports::{
 };
 use rustix::process::Signal;
 
-use crate::world::{LOG_LIMIT_BYTES, World, fence, until};
+use crate::world::{LOG_LIMIT_BYTES, World, fence, poll_until};
 
 /// The disk usage of the logs, excluding `.times` files, which have their own limit.
 pub(crate) fn logged_bytes(world: &World) -> u64 {
@@ -39,19 +39,19 @@ async fn trimming_continues_after_keeper_restart() {
     let world = World::new();
     let serve = world.script("serve", "i=0\nwhile :; do i=$((i + 1)); printf '%8d %01000d\\n' $i 0; done");
     world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
-    let shrinks = async || {
+    let wait_for_trim = async || {
         let mut peak = 0;
-        until("the log to shrink", || {
+        poll_until("the log to shrink", || {
             let bytes = logged_bytes(&world);
             peak = peak.max(bytes);
             (bytes < peak).then_some(())
         })
         .await;
     };
-    shrinks().await;
+    wait_for_trim().await;
     world.kill_keeper(Signal::KILL).await;
     world.client.observe().await.unwrap();
-    shrinks().await;
+    wait_for_trim().await;
     let tail = world.client.tail(fence(5), false, 5000).await.unwrap();
     let numbers: Vec<u64> = tail
         .lines()
@@ -72,8 +72,8 @@ async fn renamed_or_deleted_log_is_still_trimmed() {
             done.display()
         );
         world.client.start(&world.launch(5, "a", &world.script("serve", &body))).await.unwrap();
-        let pid = until("the output is written", || fs::read_to_string(&done).ok()).await;
+        let pid = poll_until("the output is written", || fs::read_to_string(&done).ok()).await;
         let bytes = || fs::metadata(format!("/proc/{}/fd/1", pid.trim())).unwrap().blocks() * 512;
-        until("the log is cut", || (bytes() <= LOG_LIMIT_BYTES).then_some(())).await;
+        poll_until("the log is cut", || (bytes() <= LOG_LIMIT_BYTES).then_some(())).await;
     }
 }

@@ -9,7 +9,7 @@ use ports::{
 
 use crate::{
     logs::logged_bytes,
-    world::{GRACE, LOG_LIMIT_BYTES, World, fence, until},
+    world::{GRACE, LOG_LIMIT_BYTES, World, fence, poll_until},
 };
 
 /// Waits for the service to exit, and returns its exit status and note.
@@ -27,7 +27,7 @@ async fn daemonizing_service_gets_foreground_hint() {
     world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
     let message = "it left 2 processes behind: bin/serve must stay in the foreground";
     assert_eq!(wait_for_exit(&world).await, (Exit::Code(0), Some(message.to_owned())));
-    assert_eq!(world.programs(), [] as [u32; 0], "no processes should remain");
+    assert_eq!(world.program_pids(), [] as [u32; 0], "no processes should remain");
 }
 
 #[tokio::test]
@@ -52,12 +52,12 @@ async fn restart_failure_is_reported() {
     wait_for_exit(&world).await;
     fs::remove_file(&serve).unwrap();
     world.client.keep_running(fence(5), true).await.unwrap();
-    let tried = world
+    let failed_restart = world
         .wait_for_process("a start that fails", |process| {
             matches!(process, Process::Exited { restarts: 1.., note: Some(_), .. })
         })
         .await;
-    let Process::Exited { note: Some(note), exit, .. } = tried.process else {
+    let Process::Exited { note: Some(note), exit, .. } = failed_restart.process else {
         unreachable!("the process has exited")
     };
     let message = format!("it could not be started again: {}: No such file", serve.display());
@@ -82,18 +82,18 @@ async fn output_burst_uses_bounded_disk_and_memory() {
     )
     .unwrap();
     world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
-    let resident = || {
-        let status = fs::read_to_string(format!("/proc/{}/status", world.keeper())).unwrap();
+    let resident_bytes = || {
+        let status = fs::read_to_string(format!("/proc/{}/status", world.keeper_pid())).unwrap();
         let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap().to_owned();
         line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() << 10
     };
-    let before = resident();
+    let before = resident_bytes();
     fs::write(world.root().join("go"), "go\n").unwrap();
     let mut peak_bytes = 0;
     let mut peak_memory = 0;
-    until("the output to finish", || {
+    poll_until("the output to finish", || {
         peak_bytes = peak_bytes.max(logged_bytes(&world));
-        peak_memory = peak_memory.max(resident());
+        peak_memory = peak_memory.max(resident_bytes());
         world.root().join("over").exists().then_some(())
     })
     .await;
@@ -102,7 +102,7 @@ async fn output_burst_uses_bounded_disk_and_memory() {
     assert!(peak_memory < before + (16 << 20), "the keeper grew from {before} to {peak_memory} bytes");
     // Until the service ends, its log also has preallocated space, which does not count toward the limit.
     let with_reserve = LOG_LIMIT_BYTES + LOG_LIMIT_BYTES / 16;
-    until("the open log to be trimmed", || (logged_bytes(&world) <= with_reserve).then_some(())).await;
+    poll_until("the open log to be trimmed", || (logged_bytes(&world) <= with_reserve).then_some(())).await;
     world.client.stop(fence(5), GRACE).await.unwrap();
-    until("the log to be trimmed", || (logged_bytes(&world) <= LOG_LIMIT_BYTES).then_some(())).await;
+    poll_until("the log to be trimmed", || (logged_bytes(&world) <= LOG_LIMIT_BYTES).then_some(())).await;
 }

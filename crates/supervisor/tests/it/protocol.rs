@@ -19,6 +19,7 @@ use crate::world::{self, KEEPER_DIR, World, fence, pid};
 async fn unknown_client_version_is_rejected() {
     let world = World::new();
     world.client.observe().await.unwrap();
+    // In a refusal, `offered` is the client's protocol version, and `spoken` is the keeper's.
     for (hello, answer) in [
         (r#"{"version":2,"anything":[]}"#, "{\"refused\":{\"offered\":2,\"spoken\":1}}\n"),
         (r#"{"version":0}"#, "{\"refused\":{\"offered\":0,\"spoken\":1}}\n"),
@@ -44,10 +45,10 @@ async fn unknown_keeper_version_is_a_permanent_fault() {
         writeln!(stream, r#"{{"refused":{{"offered":1,"spoken":9}}}}"#).unwrap();
         hello
     });
-    let refused = world.client.observe().await.unwrap_err();
-    let message = Chain(&refused).to_string();
+    let error = world.client.observe().await.unwrap_err();
+    let message = Chain(&error).to_string();
     assert!(
-        matches!(&refused, SupervisorError::Fault(fault) if fault.kind == FaultKind::Permanent),
+        matches!(&error, SupervisorError::Fault(fault) if fault.kind == FaultKind::Permanent),
         "{message}"
     );
     assert!(message.contains("the supervisor speaks version 9, this program speaks 1"), "{message}");
@@ -97,6 +98,7 @@ fn old_keeper(world: &World, busy: bool) -> std::thread::JoinHandle<Vec<String>>
 /// Stops a fake keeper, and returns the requests that it received.
 fn stop_old_keeper(world: &World, keeper: std::thread::JoinHandle<Vec<String>>) -> Vec<String> {
     let mut stream = UnixStream::connect(world.dir().join("keeper.sock")).unwrap();
+    // Any line other than a handshake ends the fake keeper's loop.
     writeln!(stream, "that is all").unwrap();
     keeper.join().unwrap()
 }
@@ -107,7 +109,7 @@ async fn old_keeper_rejects_exec_options_until_replaced() {
     let serve = world.script("serve", "ulimit -n > files; exec sleep 1000");
     let plain = world.launch(5, "a", &serve);
     let mut limited = plain.clone();
-    limited.manner.limits.open_files = Some(100);
+    limited.options.limits.open_files = Some(100);
     // Keepers are compared by executable. The fake keeper's executable is this test binary.
     let client_for = |program: &str| {
         KeeperClient::new(supervisor::Options {
@@ -120,15 +122,16 @@ async fn old_keeper_rejects_exec_options_until_replaced() {
     // A busy keeper is not replaced. It serves the requests that it supports, and rejects the others.
     let old = old_keeper(&world, true);
     client.migrate(&plain).await.unwrap();
-    let refused = client.migrate(&limited).await.unwrap_err();
-    let message = Chain(&refused).to_string();
+    let error = client.migrate(&limited).await.unwrap_err();
+    let message = Chain(&error).to_string();
     assert!(
-        matches!(&refused, SupervisorError::Fault(fault) if fault.kind == FaultKind::Permanent),
+        matches!(&error, SupervisorError::Fault(fault) if fault.kind == FaultKind::Permanent),
         "{message}"
     );
     assert!(message.contains("the supervisor is from an earlier build"), "{message}");
     assert!(message.ends_with("deployinator restart web"), "{message}");
     let requests = stop_old_keeper(&world, old);
+    // `migrate_in_manner` and `start_in_manner` are the wire names of the requests that carry exec options.
     assert_eq!(requests, ["migrate", "observe", "retire", "migrate_in_manner", "retire"]);
     fs::remove_file(world.dir().join("keeper.sock")).unwrap();
 
@@ -141,7 +144,7 @@ async fn old_keeper_rejects_exec_options_until_replaced() {
     assert!(pid(&started) != 0);
     world.client.retire().await.unwrap();
     let socket = world.dir().join("keeper.sock");
-    world::until("the supervisor to be gone", || (!socket.exists()).then_some(())).await;
+    world::poll_until("the supervisor to be gone", || (!socket.exists()).then_some(())).await;
 
     // An unsupported request triggers the replacement even if the executables match.
     let old = old_keeper(&world, false);
@@ -155,12 +158,12 @@ async fn damaged_record_error_names_the_file() {
     world.client.observe().await.unwrap();
     world.client.shut_down(world::GRACE).await.unwrap();
     let record = world.dir().join("record");
-    let whole = fs::read(&record).unwrap();
-    fs::write(&record, &whole[..whole.len() - 9]).unwrap();
-    let refused = world.client.observe().await.unwrap_err();
-    let message = Chain(&refused).to_string();
+    let original = fs::read(&record).unwrap();
+    fs::write(&record, &original[..original.len() - 9]).unwrap();
+    let error = world.client.observe().await.unwrap_err();
+    let message = Chain(&error).to_string();
     assert!(message.contains(&format!("{}: is truncated", record.display())), "{message}");
-    fs::write(&record, whole).unwrap();
+    fs::write(&record, original).unwrap();
     world.client.observe().await.unwrap();
 }
 
@@ -173,8 +176,9 @@ async fn only_one_keeper_runs_per_directory() {
     for observed in requests {
         observed.await.unwrap().unwrap();
     }
-    world::until("all keepers but one to give up", || (world.keepers().len() == 1).then_some(())).await;
-    let keeper = world.keeper();
+    world::poll_until("all keepers but one to give up", || (world.keeper_pids().len() == 1).then_some(()))
+        .await;
+    let keeper = world.keeper_pid();
     let options = world::options(&world.dir());
     let second = Command::new(&options.keeper_command[2])
         .args(&options.keeper_command[3..])
@@ -183,7 +187,7 @@ async fn only_one_keeper_runs_per_directory() {
         .unwrap();
     let message = String::from_utf8_lossy(&second.stderr).into_owned();
     assert!(!second.status.success() && message.contains("another supervisor has locked"), "{message}");
-    assert_eq!(world.keeper(), keeper);
+    assert_eq!(world.keeper_pid(), keeper);
 }
 
 #[tokio::test]
@@ -196,11 +200,11 @@ async fn directory_is_private_and_may_have_long_path() {
     let serve = world.script("serve", "exec sleep 1000");
     let started = client.start(&world.launch(5, "a", &serve)).await.unwrap();
     assert_eq!(pid(&client.observe().await.unwrap()), pid(&started));
-    for (name, wanted) in
+    for (name, expected) in
         [("", 0o700), ("keeper.sock", 0o600), ("record", 0o600), ("lock", 0o600), ("logs", 0o700)]
     {
         let mode = fs::metadata(dir.join(name)).unwrap().permissions().mode() & 0o777;
-        assert_eq!(mode, wanted, "{name}: {mode:o}");
+        assert_eq!(mode, expected, "{name}: {mode:o}");
     }
     client.stop(fence(5), world::GRACE).await.unwrap();
 }

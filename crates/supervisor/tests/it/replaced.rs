@@ -26,10 +26,10 @@ fn install(world: &World) -> PathBuf {
 
 /// Options for a client that expects the keeper binary at `program`.
 fn options(world: &World, program: &Path) -> Options {
-    let mut mark = OsString::from(format!("{KEEPER_DIR}="));
-    mark.push(world.dir());
+    let mut variable = OsString::from(format!("{KEEPER_DIR}="));
+    variable.push(world.dir());
     let args = ["keeper", "--dir"].map(OsString::from);
-    let command = [OsString::from("env"), mark, program.into()].into_iter().chain(args);
+    let command = [OsString::from("env"), variable, program.into()].into_iter().chain(args);
     Options {
         keeper_command: command.chain([world.dir().into_os_string()]).collect(),
         program: Some(program.to_owned()),
@@ -48,29 +48,29 @@ async fn upgraded_keeper_takes_over_at_next_start() {
     let serve = world.script("serve", SLEEP_SCRIPT);
     let program = install(&world);
     let client = KeeperClient::new(options(&world, &program));
-    let serving = pid(&client.start(&world.launch(5, "a", &serve)).await.unwrap());
-    let old = world.keeper();
+    let service_pid = pid(&client.start(&world.launch(5, "a", &serve)).await.unwrap());
+    let old = world.keeper_pid();
     assert!(runs_file(old, &program));
 
     // Upgrade the binary, and connect as the new agent would. The running service is unaffected.
     install(&world);
     let client = KeeperClient::new(options(&world, &program));
     assert!(!runs_file(old, &program));
-    assert_eq!(pid(&client.start(&world.launch(5, "a", &serve)).await.unwrap()), serving);
-    let refused = client.start(&world.launch(6, "b", &serve)).await.unwrap_err();
-    assert!(matches!(refused, SupervisorError::Occupied { .. }), "{refused:?}");
-    assert_eq!(world.keeper(), old, "busy keeper should not be replaced");
+    assert_eq!(pid(&client.start(&world.launch(5, "a", &serve)).await.unwrap()), service_pid);
+    let error = client.start(&world.launch(6, "b", &serve)).await.unwrap_err();
+    assert!(matches!(error, SupervisorError::Occupied { .. }), "{error:?}");
+    assert_eq!(world.keeper_pid(), old, "busy keeper should not be replaced");
 
     client.stop(fence(6), GRACE).await.unwrap();
     client.start(&world.launch(6, "b", &serve)).await.unwrap();
-    let new = world.keeper();
+    let new = world.keeper_pid();
     assert_ne!(new, old);
     assert!(runs_file(new, &program));
 
     // An up-to-date keeper is not replaced again.
     client.stop(fence(6), GRACE).await.unwrap();
     client.start(&world.launch(7, "a", &serve)).await.unwrap();
-    assert_eq!(world.keeper(), new);
+    assert_eq!(world.keeper_pid(), new);
 }
 
 #[tokio::test]
@@ -80,11 +80,11 @@ async fn keeper_stays_if_its_executable_is_missing() {
     let program = install(&world);
     let client = KeeperClient::new(options(&world, &program));
     client.start(&world.launch(5, "a", &serve)).await.unwrap();
-    let old = world.keeper();
+    let old = world.keeper_pid();
     client.stop(fence(5), GRACE).await.unwrap();
     fs::remove_file(&program).unwrap();
     client.start(&world.launch(6, "b", &serve)).await.unwrap();
-    assert_eq!(world.keeper(), old);
+    assert_eq!(world.keeper_pid(), old);
 }
 
 #[tokio::test]
@@ -92,26 +92,26 @@ async fn missing_executable_uses_fallback() {
     let world = World::new();
     let serve = world.script("serve", SLEEP_SCRIPT);
     let program = install(&world);
-    let started = options(&world, &program);
+    let base = options(&world, &program);
     // The fallback executable gets the same arguments.
-    let args: Vec<_> = started.keeper_command[..3].iter().map(|word| word.to_str().unwrap()).collect();
-    let otherwise = world.script("otherwise", &format!("exec {} \"$@\"", args.join(" ")));
-    let gone = world.root().join("gone");
+    let args: Vec<_> = base.keeper_command[..3].iter().map(|arg| arg.to_str().unwrap()).collect();
+    let fallback = world.script("otherwise", &format!("exec {} \"$@\"", args.join(" ")));
+    let missing = world.root().join("gone");
     let keeper_command =
-        [gone.clone().into_os_string()].into_iter().chain(started.keeper_command[3..].to_vec());
+        [missing.clone().into_os_string()].into_iter().chain(base.keeper_command[3..].to_vec());
     let options = Options {
         keeper_command: keeper_command.collect(),
-        otherwise: Some(otherwise),
-        program: Some(gone),
-        ..started
+        fallback: Some(fallback),
+        program: Some(missing),
+        ..base
     };
     let client = KeeperClient::new(options.clone());
-    let serving = pid(&client.start(&world.launch(5, "a", &serve)).await.unwrap());
-    assert!(runs_file(world.keeper(), &program) && is_alive(serving));
+    let service_pid = pid(&client.start(&world.launch(5, "a", &serve)).await.unwrap());
+    assert!(runs_file(world.keeper_pid(), &program) && is_alive(service_pid));
     client.shut_down(GRACE).await.unwrap();
 
-    let refused = KeeperClient::new(Options { otherwise: None, ..options });
-    let refused = refused.start(&world.launch(5, "a", &serve)).await.unwrap_err();
-    let message = ports::fault::Chain(&refused).to_string();
+    let without_fallback = KeeperClient::new(Options { fallback: None, ..options });
+    let error = without_fallback.start(&world.launch(5, "a", &serve)).await.unwrap_err();
+    let message = ports::fault::Chain(&error).to_string();
     assert!(message.contains(&format!("run {}", world.root().join("gone").display())), "{message}");
 }

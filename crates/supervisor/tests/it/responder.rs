@@ -32,7 +32,7 @@ async fn target_passes_only_while_it_is_admitted_and_healthy() {
     fixture.set_healthy(&two, false);
     eventually("the host as a whole fails", async || fixture.check_once(None).await == UNAVAILABLE).await;
     assert_eq!(fixture.check_once(Some(&one)).await, OK);
-    client.probed(one.address.port(), Some("the probe fails".into())).await;
+    client.report_probe(one.address.port(), Some("the probe fails".into())).await;
     assert_eq!(fixture.check_once(Some(&one)).await, UNAVAILABLE);
     eventually("the agent's verdict expires", async || fixture.check_once(Some(&one)).await == OK).await;
     client.leave(&one).await.unwrap();
@@ -46,7 +46,7 @@ async fn responder_restart_keeps_admissions_and_drains() {
     fixture.options.settings.serving = [one.address.port(), two.address.port()].into();
     let client = fixture.client();
     client.leave(&two).await.unwrap();
-    let test = async |loses_record| {
+    let assert_recovers = async |loses_record| {
         if loses_record {
             std::fs::remove_file(fixture.options.dir.join("targets.json")).unwrap();
         }
@@ -58,14 +58,14 @@ async fn responder_restart_keeps_admissions_and_drains() {
         .await;
         assert_eq!(fixture.check_once(Some(&two)).await, UNAVAILABLE);
     };
-    tokio::select! { () = client.keep_running() => (), () = async { test(false).await; test(true).await } => () }
+    tokio::select! { () = client.keep_running() => (), () = async { assert_recovers(false).await; assert_recovers(true).await } => () }
 }
 
 #[tokio::test]
 async fn upgrade_keeps_serving_checks_and_preserves_state() {
     let mut fixture = Fixture::new().await;
     let [one, _] = fixture.targets();
-    let _checker = fixture.checker([127, 0, 0, 1], true);
+    let _checker = fixture.spawn_checker([127, 0, 0, 1], true);
     fixture.client().join(&one).await.unwrap();
     eventually("in service", async || {
         fixture.client().health(&one).await.unwrap() == TargetHealth::InService
@@ -117,10 +117,10 @@ async fn responder_changes_port_and_exits_when_retired() {
     fixture.client().join(&one).await.unwrap();
     let old = fixture.options.settings.listen;
     fixture.options.settings.listen.set_port(old.port() + 1);
-    let taken = std::net::TcpListener::bind(fixture.options.settings.listen).unwrap();
+    let listener = std::net::TcpListener::bind(fixture.options.settings.listen).unwrap();
     fixture.client().start().await.unwrap_err();
     assert!(std::net::TcpStream::connect(old).is_ok(), "the old port stays open");
-    drop(taken);
+    drop(listener);
     fixture.client().start().await.unwrap();
     assert_eq!(fixture.check_once(Some(&one)).await, OK);
     assert!(std::net::TcpStream::connect(old).is_err());
@@ -131,7 +131,7 @@ async fn responder_changes_port_and_exits_when_retired() {
 #[tokio::test]
 async fn port_conflict_is_reported() {
     let fixture = Fixture::new().await;
-    let _taken = std::net::TcpListener::bind(fixture.options.settings.listen).unwrap();
+    let _listener = std::net::TcpListener::bind(fixture.options.settings.listen).unwrap();
     let message = Chain(&fixture.client().start().await.unwrap_err()).to_string();
     assert!(message.contains("Address already in use") && message.contains("balancer.port"), "{message}");
 }
@@ -155,7 +155,7 @@ async fn missing_or_unlisted_checks_block_rollout_and_drain() {
     let [one, _] = fixture.targets();
     client.join(&one).await.unwrap();
     wait_for_refusal(&fixture, &client, "no balancer checks").await;
-    let _unlisted = fixture.checker([127, 0, 0, 3], true);
+    let _unlisted = fixture.spawn_checker([127, 0, 0, 3], true);
     wait_for_refusal(&fixture, &client, "only 127.0.0.3 checks").await;
     assert_eq!(
         fixture.check_once(Some(&one)).await,
@@ -163,11 +163,11 @@ async fn missing_or_unlisted_checks_block_rollout_and_drain() {
         "a balancer that is missing from the list keeps its targets"
     );
     client.leave(&one).await.unwrap();
-    let before = fixture.checks();
-    eventually("many refusals", async || fixture.checks() > before + 20).await;
+    let before = fixture.rounds();
+    eventually("many refusals", async || fixture.rounds() > before + 20).await;
     assert!(matches!(client.health(&one).await.unwrap(), TargetHealth::Unused { .. }));
 
-    let _balancer = fixture.checker([127, 0, 0, 2], true);
+    let _balancer = fixture.spawn_checker([127, 0, 0, 2], true);
     eventually("drained", async || client.health(&one).await.unwrap() == TargetHealth::Absent).await;
     let notice =
         eventually("a notice", async || client.notices().concat().contains("does not wait for 127.0.0.3"));
@@ -177,7 +177,7 @@ async fn missing_or_unlisted_checks_block_rollout_and_drain() {
 #[tokio::test]
 async fn checks_without_target_allow_only_whole_host_drain() {
     let mut fixture = Fixture::new().await;
-    let _checker = fixture.checker([127, 0, 0, 1], false);
+    let _checker = fixture.spawn_checker([127, 0, 0, 1], false);
     let client = fixture.client();
     let [one, _] = fixture.targets();
     eventually("usable", async || client.check(&one).await.is_ok()).await;
@@ -203,7 +203,7 @@ async fn checks_without_target_allow_only_whole_host_drain() {
 #[tokio::test]
 async fn port_not_checked_by_balancer_is_reported() {
     let mut fixture = Fixture::new().await;
-    let _checker = fixture.checker([127, 0, 0, 1], true);
+    let _checker = fixture.spawn_checker([127, 0, 0, 1], true);
     let client = fixture.client();
     eventually("both are checked", async || client.two_targets_obstacle().await.unwrap().is_none()).await;
     fixture.options.required.push(9);
@@ -214,7 +214,7 @@ async fn port_not_checked_by_balancer_is_reported() {
 async fn drain_times_out_with_idle_connection() {
     let mut fixture = Fixture::new().await;
     fixture.options.drain = Duration::from_millis(300);
-    let _checker = fixture.checker([127, 0, 0, 1], true);
+    let _checker = fixture.spawn_checker([127, 0, 0, 1], true);
     let client = fixture.client();
     let [one, _] = fixture.targets();
     client.join(&one).await.unwrap();
@@ -233,7 +233,7 @@ async fn new_probe_applies_only_to_targets_that_join_with_it() {
     };
     *status = 204;
     fixture.client().join(&two).await.unwrap();
-    fixture.client().probed(one.address.port(), Some("the probe fails".into())).await;
+    fixture.client().report_probe(one.address.port(), Some("the probe fails".into())).await;
     assert_eq!(
         [fixture.check_once(Some(&one)).await, fixture.check_once(Some(&two)).await],
         [OK, UNAVAILABLE]
@@ -241,10 +241,10 @@ async fn new_probe_applies_only_to_targets_that_join_with_it() {
 }
 
 #[tokio::test]
-async fn former_port_is_drained_before_stop() {
+async fn previous_port_is_drained_before_stop() {
     let mut fixture = Fixture::new().await;
     let [old, new] = fixture.targets();
-    let _checker = fixture.checker([127, 0, 0, 1], false);
+    let _checker = fixture.spawn_checker([127, 0, 0, 1], false);
     fixture.client().join(&old).await.unwrap();
     let request = std::net::TcpStream::connect(old.address).unwrap();
     fixture.options.settings.ports = [new.address.port()].into();
@@ -270,11 +270,11 @@ async fn running_service_is_in_service_until_first_check() {
     let test = async {
         eventually("a restarted agent has the notice", async || has_notice()).await;
         client.check(&one).await.unwrap_err();
-        let checker = fixture.checker([127, 0, 0, 1], true);
+        let checker = fixture.spawn_checker([127, 0, 0, 1], true);
         eventually("the notice ends", async || !has_notice()).await;
         drop(checker);
         let is_unused = async || matches!(client.health(&one).await, Ok(TargetHealth::Unused { .. }));
-        eventually("missing checks count", is_unused).await;
+        eventually("the unchecked target is reported as unused", is_unused).await;
     };
     tokio::select! { () = client.keep_running() => (), () = test => () }
 }

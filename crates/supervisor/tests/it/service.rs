@@ -9,7 +9,7 @@ use ports::{
 };
 use supervisor::KeeperClient;
 
-use crate::world::{self, GRACE, World, fence, pid, until};
+use crate::world::{self, GRACE, World, fence, pid, poll_until};
 
 #[tokio::test]
 async fn exit_is_reported_promptly_with_code_and_output() {
@@ -38,31 +38,31 @@ exec sleep 1000";
     launch.environment.insert("PORT".to_owned(), "80 80=x".to_owned());
     // Start the keeper with an inherited descriptor that lacks `O_CLOEXEC`.
     let mut options = world::options(&world.dir());
-    let held = ["sh", "-c", "exec 9</dev/null; exec \"$@\"", "sh"].map(OsString::from);
-    options.keeper_command.splice(0..0, held);
-    let now = KeeperClient::new(options).start(&launch).await.unwrap();
+    let wrapper = ["sh", "-c", "exec 9</dev/null; exec \"$@\"", "sh"].map(OsString::from);
+    options.keeper_command.splice(0..0, wrapper);
+    let observation = KeeperClient::new(options).start(&launch).await.unwrap();
     world.wait_for_file("stdin").await;
     let read = |name| fs::read_to_string(world.root().join(name)).unwrap();
-    let wanted: String = launch.environment.iter().map(|(key, value)| format!("{key}={value}\n")).collect();
-    assert_eq!(read("env"), wanted);
+    let expected: String = launch.environment.iter().map(|(key, value)| format!("{key}={value}\n")).collect();
+    assert_eq!(read("env"), expected);
     assert_eq!(read("pwd").trim(), world.root().to_str().unwrap());
     assert_eq!(read("umask").trim(), "0022");
     assert_eq!(read("stdin"), "/dev/null\n");
-    assert_eq!(read("group").trim(), format!("{0} {0}", pid(&now)));
+    assert_eq!(read("group").trim(), format!("{0} {0}", pid(&observation)));
     let fds = || {
-        let open = fs::read_dir(format!("/proc/{}/fd", pid(&now))).unwrap();
+        let open = fs::read_dir(format!("/proc/{}/fd", pid(&observation))).unwrap();
         let mut fds: Vec<_> = open.map(|fd| fd.unwrap().file_name().into_string().unwrap()).collect();
         fds.sort();
         fds
     };
     // The shell keeps its script open until it execs `sleep`.
-    until("the shell to exec", || {
-        let name = fs::read_to_string(format!("/proc/{}/comm", pid(&now))).unwrap();
+    poll_until("the shell to exec", || {
+        let name = fs::read_to_string(format!("/proc/{}/comm", pid(&observation))).unwrap();
         (name == "sleep\n").then_some(())
     })
     .await;
     // `sleep` opens libraries and locales for a moment. An inherited descriptor would stay open.
-    until("only the standard descriptors to be open", || (fds() == ["0", "1", "2"]).then_some(())).await;
+    poll_until("only the standard descriptors to be open", || (fds() == ["0", "1", "2"]).then_some(())).await;
 }
 
 #[tokio::test]
@@ -81,9 +81,9 @@ async fn exec_errors_are_reported_immediately() {
     for (program, why) in
         [(missing, "No such file"), (plain, "denied"), (interpreter, "No such file"), (garbage, "format")]
     {
-        let refused = world.client.start(&world.launch(5, "a", &program)).await.unwrap_err();
-        assert!(matches!(refused, SupervisorError::Exec { .. }), "{refused:?}");
-        let message = Chain(&refused).to_string();
+        let error = world.client.start(&world.launch(5, "a", &program)).await.unwrap_err();
+        assert!(matches!(error, SupervisorError::Exec { .. }), "{error:?}");
+        let message = Chain(&error).to_string();
         assert!(
             message.starts_with(&format!("start {}: ", program.display())) && message.contains(why),
             "{message}"
@@ -108,8 +108,8 @@ async fn crash_loop_backs_off_and_can_be_stopped() {
     let starts: Vec<u64> =
         world.wait_for_file("starts").await.lines().map(|line| line.parse().unwrap()).collect();
     let pauses: Vec<u64> = starts.windows(2).map(|pair| (pair[1] - pair[0]) / 1_000_000).collect();
-    for (pause, least) in pauses.iter().zip([100, 200, 400]) {
-        assert!(*pause >= least, "{pauses:?}");
+    for (pause, minimum) in pauses.iter().zip([100, 200, 400]) {
+        assert!(*pause >= minimum, "{pauses:?}");
     }
 }
 
@@ -118,7 +118,7 @@ async fn keeper_uses_little_memory() {
     let world = World::new();
     let serve = world.script("serve", "exec sleep 1000");
     world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
-    let status = fs::read_to_string(format!("/proc/{}/status", world.keeper())).unwrap();
+    let status = fs::read_to_string(format!("/proc/{}/status", world.keeper_pid())).unwrap();
     let kib = |key: &str| -> u64 {
         let line = status.lines().find_map(|line| line.strip_prefix(key)).unwrap();
         line.trim_start_matches(':').trim().trim_end_matches(" kB").parse().unwrap()

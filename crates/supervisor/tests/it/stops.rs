@@ -7,16 +7,16 @@ use ports::{
     supervisor::{Exit, KillMode, MigrationRun, Process, StopSignal},
 };
 
-use crate::world::{GRACE, World, fence, is_alive, pid, until};
+use crate::world::{GRACE, World, fence, is_alive, pid, poll_until};
 
 /// Creates the file `up`, and waits for signals. It blocks on a FIFO instead of running `sleep`, because dash loses a
 /// signal that arrives just after a fork.
-const WAIT: &str = "mkfifo nobody\nexec 3<>nobody\necho up > up\nwhile :; do read line <&3; done";
+const WAIT_SCRIPT: &str = "mkfifo nobody\nexec 3<>nobody\necho up > up\nwhile :; do read line <&3; done";
 
 #[tokio::test]
 async fn stop_sends_sigterm_first() {
     let world = World::new();
-    let serve = world.script("serve", &format!("trap 'echo heard; exit 0' TERM\n{WAIT}"));
+    let serve = world.script("serve", &format!("trap 'echo heard; exit 0' TERM\n{WAIT_SCRIPT}"));
     world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
     world.wait_for_file("up").await;
     let before = Instant::now();
@@ -39,7 +39,7 @@ async fn stop_sends_sigkill_after_grace_period() {
     assert!(before.elapsed() >= grace, "killed before the grace period ended");
     assert_eq!(stopped.process, Process::Stopped);
     assert!(!is_alive(pid(&first)));
-    assert_eq!(world.programs(), [] as [u32; 0]);
+    assert_eq!(world.program_pids(), [] as [u32; 0]);
 }
 
 #[tokio::test]
@@ -63,7 +63,7 @@ async fn stop_kills_detached_descendants() {
     world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
     world.wait_for_sleepers(4).await;
     world.client.stop(fence(5), Duration::from_millis(500)).await.unwrap();
-    assert_eq!(world.programs(), [] as [u32; 0]);
+    assert_eq!(world.program_pids(), [] as [u32; 0]);
 }
 
 #[tokio::test]
@@ -74,11 +74,11 @@ async fn leftovers_are_killed_before_exit_is_reported() {
     let exited =
         world.wait_for_process("the exit", |process| matches!(process, Process::Exited { .. })).await;
     assert!(matches!(exited.process, Process::Exited { exit: Exit::Code(3), .. }), "{exited:?}");
-    assert_eq!(world.programs(), [] as [u32; 0]);
+    assert_eq!(world.program_pids(), [] as [u32; 0]);
 }
 
 #[tokio::test]
-async fn stopping_migration_spares_service_and_orphans() {
+async fn stopping_migration_keeps_service_and_its_orphans() {
     let world = World::new();
     let body = "(setsid sleep 1000 &)\nexec sleep 1000";
     let serve = world.script("serve", body);
@@ -91,10 +91,10 @@ async fn stopping_migration_spares_service_and_orphans() {
     let stopped = world.client.stop_migration(fence(5), GRACE).await.unwrap();
     assert_eq!(stopped.process, service.process);
     assert!(matches!(stopped.migration, Some((_, MigrationRun::Ended { exit: Exit::Signal(15), .. }))));
-    let left = world.wait_for_sleepers(2).await;
-    assert!(left.contains(&pid(&service)));
+    let survivors = world.wait_for_sleepers(2).await;
+    assert!(survivors.contains(&pid(&service)));
     world.client.stop(fence(5), GRACE).await.unwrap();
-    assert_eq!(world.programs(), [] as [u32; 0]);
+    assert_eq!(world.program_pids(), [] as [u32; 0]);
 }
 
 #[tokio::test]
@@ -111,9 +111,9 @@ async fn stop_uses_configured_signal() {
         let name = StopSignal::ALL.iter().find(|(_, each)| *each == signal).unwrap().0;
         let world = World::new();
         let short_name = name.strip_prefix("SIG").unwrap();
-        let body = format!("trap '' TERM\ntrap 'echo heard; exit 0' {short_name}\n{WAIT}");
+        let body = format!("trap '' TERM\ntrap 'echo heard; exit 0' {short_name}\n{WAIT_SCRIPT}");
         let mut launch = world.launch(5, "a", &world.script("serve", &body));
-        launch.manner.stop_signal = signal;
+        launch.options.stop_signal = signal;
         world.client.start(&launch).await.unwrap();
         world.wait_for_file("up").await;
         // The stop signal survives a keeper restart.
@@ -129,6 +129,7 @@ async fn stop_uses_configured_signal() {
 #[tokio::test]
 async fn mixed_mode_signals_only_main_process_first() {
     let world = World::new();
+    // Each process that receives SIGTERM appends its name to the file `told`.
     world.script(
         "worker",
         "trap 'echo worker >> told; exit 1' TERM
@@ -140,7 +141,7 @@ echo done > job",
 ./worker & worker=$!
 while kill -0 $worker 2>/dev/null; do wait $worker; done";
     let mut launch = world.launch(5, "a", &world.script("serve", master));
-    launch.manner.kill_mode = KillMode::Mixed;
+    launch.options.kill_mode = KillMode::Mixed;
     world.client.start(&launch).await.unwrap();
     world.wait_for_file("up").await;
     // The record stays at version 1, so that an older keeper can load it.
@@ -156,9 +157,9 @@ while kill -0 $worker 2>/dev/null; do wait $worker; done";
 #[tokio::test]
 async fn mixed_mode_signals_workers_after_main_exits() {
     let world = World::new();
-    world.script("worker", &format!("trap 'echo heard > heard; exit 0' TERM\n{WAIT}"));
+    world.script("worker", &format!("trap 'echo heard > heard; exit 0' TERM\n{WAIT_SCRIPT}"));
     let mut launch = world.launch(5, "a", &world.script("serve", "./worker & wait"));
-    launch.manner.kill_mode = KillMode::Mixed;
+    launch.options.kill_mode = KillMode::Mixed;
     world.client.start(&launch).await.unwrap();
     world.wait_for_file("up").await;
     let before = Instant::now();
@@ -182,7 +183,7 @@ async fn process_with_exited_main_thread_is_stopped() {
     assert!(compiled.unwrap().success());
     let first = world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
     let stat = format!("/proc/{}/stat", pid(&first));
-    until("its first thread to end", || {
+    poll_until("its first thread to end", || {
         std::fs::read_to_string(&stat).unwrap().contains(") Z ").then_some(())
     })
     .await;

@@ -57,7 +57,8 @@ impl World {
         if fs::read_to_string(&path).is_ok_and(|existing| existing == text) {
             return path;
         }
-        // If this process wrote it, another test's child could inherit the open file, and running it would fail.
+        // Write the script from a child process. If this process opened it for writing, another test's child could
+        // inherit the descriptor, and running the script would fail with ETXTBSY.
         let mut write = std::process::Command::new("sh");
         write.args(["-c", r#"printf %s "$1" >"$0""#]).arg(&path).arg(text);
         assert!(write.status().unwrap().success());
@@ -65,67 +66,70 @@ impl World {
         path
     }
 
-    /// A launch under fence 1.`revision`.
+    /// A launch whose fence has incarnation 1 and this `revision`.
     pub(crate) fn launch(&self, revision: u64, release: &str, program: &Path) -> Launch {
         launch(self.root(), revision, release, program)
     }
 
-    /// Waits until the service's state satisfies `wanted`.
+    /// Waits until the service's state satisfies `predicate`.
     pub(crate) async fn wait_for_process(
         &self,
-        what: &str,
-        wanted: impl Fn(&Process) -> bool,
+        description: &str,
+        predicate: impl Fn(&Process) -> bool,
     ) -> Observation {
-        self.wait_for_observation(what, |now| wanted(&now.process)).await
+        self.wait_for_observation(description, |observation| predicate(&observation.process)).await
     }
 
-    /// Waits until the observation satisfies `wanted`.
+    /// Waits until the observation satisfies `predicate`.
     pub(crate) async fn wait_for_observation(
         &self,
-        what: &str,
-        wanted: impl Fn(&Observation) -> bool,
+        description: &str,
+        predicate: impl Fn(&Observation) -> bool,
     ) -> Observation {
-        let mut now = self.client.observe().await.unwrap();
+        let mut observation = self.client.observe().await.unwrap();
         let wait = async {
-            while !wanted(&now) {
-                now = self.client.changed(now.change).await.unwrap();
+            while !predicate(&observation) {
+                observation = self.client.changed(observation.change_count).await.unwrap();
             }
         };
         let waited = tokio::time::timeout(TIMEOUT, wait).await;
-        assert!(waited.is_ok(), "deadline has elapsed: waited {TIMEOUT:?} for {what}; last seen: {now:?}");
-        now
+        assert!(
+            waited.is_ok(),
+            "deadline has elapsed: waited {TIMEOUT:?} for {description}; last seen: {observation:?}"
+        );
+        observation
     }
 
     /// Waits until a program has written this file, and reads it.
     pub(crate) async fn wait_for_file(&self, name: &str) -> String {
         let path = self.root().join(name);
-        until(&format!("{} to be written", path.display()), || {
+        poll_until(&format!("{} to be written", path.display()), || {
             fs::read_to_string(&path).ok().filter(|text| text.ends_with('\n'))
         })
         .await
     }
 
     /// The keeper's pid.
-    pub(crate) fn keeper(&self) -> u32 {
-        let keepers = self.keepers();
-        assert_eq!(keepers.len(), 1, "keepers of {}: {keepers:?}", self.dir().display());
-        keepers[0]
+    pub(crate) fn keeper_pid(&self) -> u32 {
+        let keeper_pids = self.keeper_pids();
+        assert_eq!(keeper_pids.len(), 1, "keepers of {}: {keeper_pids:?}", self.dir().display());
+        keeper_pids[0]
     }
 
     /// The pids of all keepers, including those that will fail to get the lock.
-    pub(crate) fn keepers(&self) -> Vec<u32> {
+    pub(crate) fn keeper_pids(&self) -> Vec<u32> {
         pids_with_env(&format!("{KEEPER_DIR}={}", self.dir().display()))
     }
 
     /// Kills the keeper, and waits until it is gone.
     pub(crate) async fn kill_keeper(&self, signal: Signal) {
-        let keeper = self.keeper();
-        kill(keeper, signal);
-        wait_until_gone(keeper).await;
+        let keeper_pid = self.keeper_pid();
+        kill(keeper_pid, signal);
+        wait_until_gone(keeper_pid).await;
     }
 
     /// The pids of all service and migration processes of this fixture.
-    pub(crate) fn programs(&self) -> Vec<u32> {
+    pub(crate) fn program_pids(&self) -> Vec<u32> {
         pids_with_env(&format!("{WORLD}={}", self.root().display()))
     }
 
@@ -133,8 +137,8 @@ impl World {
     pub(crate) async fn wait_for_sleepers(&self, count: usize) -> Vec<u32> {
         let asleep =
             |pid: &u32| fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name == "sleep\n");
-        until(&format!("{count} sleepers"), || {
-            let found: Vec<u32> = self.programs().into_iter().filter(asleep).collect();
+        poll_until(&format!("{count} sleepers"), || {
+            let found: Vec<u32> = self.program_pids().into_iter().filter(asleep).collect();
             (found.len() == count).then_some(found)
         })
         .await
@@ -144,15 +148,15 @@ impl World {
 impl Drop for World {
     fn drop(&mut self) {
         let root = self.root().display();
-        let marks =
+        let markers =
             [format!("{KEEPER_DIR}={root}/"), format!("{AGENT_DIR}={root}"), format!("{WORLD}={root}")];
-        let until = Instant::now() + TIMEOUT;
+        let deadline = Instant::now() + TIMEOUT;
         let mut empty_scans = 0;
         // A process briefly has no environment during an exec, so one empty scan is not conclusive.
-        while empty_scans < 3 && Instant::now() < until {
-            let left: Vec<u32> = marks.iter().flat_map(|mark| pids_with_env(mark)).collect();
-            empty_scans = if left.is_empty() { empty_scans + 1 } else { 0 };
-            left.into_iter().for_each(|pid| kill(pid, Signal::KILL));
+        while empty_scans < 3 && Instant::now() < deadline {
+            let survivors: Vec<u32> = markers.iter().flat_map(|marker| pids_with_env(marker)).collect();
+            empty_scans = if survivors.is_empty() { empty_scans + 1 } else { 0 };
+            survivors.into_iter().for_each(|pid| kill(pid, Signal::KILL));
             std::thread::sleep(Duration::from_millis(5));
         }
         let log = fs::read_to_string(self.dir().join("keeper.log")).unwrap_or_default();
@@ -161,7 +165,7 @@ impl Drop for World {
 }
 
 /// Reports that a test cannot run on this machine. With `CI=true`, `cargo verify` counts that as a failure.
-pub(crate) fn skipped(why: &str) {
+pub(crate) fn report_skip(why: &str) {
     eprintln!("skipped: {why}");
 }
 
@@ -175,14 +179,14 @@ pub(crate) fn client(root: &Path) -> KeeperClient {
 }
 
 pub(crate) fn options(dir: &Path) -> Options {
-    let mut mark = OsString::from(format!("{KEEPER_DIR}="));
-    mark.push(dir);
-    let this = std::env::current_exe().unwrap().into_os_string();
+    let mut marker = OsString::from(format!("{KEEPER_DIR}="));
+    marker.push(dir);
+    let test_binary = std::env::current_exe().unwrap().into_os_string();
     let args = ["keeper_process", "--exact", "--ignored", "--nocapture"].map(OsString::from);
     Options {
         dir: dir.to_owned(),
-        keeper_command: [OsString::from("env"), mark, this].into_iter().chain(args).collect(),
-        otherwise: None,
+        keeper_command: [OsString::from("env"), marker, test_binary].into_iter().chain(args).collect(),
+        fallback: None,
         program: None,
         service: "web".parse().unwrap(),
         log_limit_bytes: LOG_LIMIT_BYTES,
@@ -202,32 +206,32 @@ pub(crate) fn launch(root: &Path, revision: u64, release: &str, program: &Path) 
         program: program.to_owned(),
         environment: [("PATH".to_owned(), path), (WORLD.to_owned(), root.display().to_string())].into(),
         working_directory: root.to_owned(),
-        manner: ExecOptions::default(),
+        options: ExecOptions::default(),
     }
 }
 
 /// The service's pid. Panics if the service is not running.
-pub(crate) fn pid(now: &Observation) -> u32 {
-    match now.process {
+pub(crate) fn pid(observation: &Observation) -> u32 {
+    match observation.process {
         Process::Running { pid, .. } => pid,
         ref other => panic!("not running: {other:?}"),
     }
 }
 
 /// Polls a condition until it returns `Some`.
-pub(crate) async fn until<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {
+pub(crate) async fn poll_until<T>(description: &str, mut check: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + TIMEOUT;
     loop {
         if let Some(found) = check() {
             return found;
         }
-        assert!(Instant::now() < deadline, "deadline has elapsed: waited {TIMEOUT:?} for {what}");
+        assert!(Instant::now() < deadline, "deadline has elapsed: waited {TIMEOUT:?} for {description}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
 pub(crate) async fn wait_until_gone(pid: u32) {
-    until(&format!("process {pid} to be gone"), || (!is_alive(pid)).then_some(())).await;
+    poll_until(&format!("process {pid} to be gone"), || (!is_alive(pid)).then_some(())).await;
 }
 
 /// Whether the process exists and is not a zombie.
@@ -240,11 +244,11 @@ pub(crate) fn kill(pid: u32, signal: Signal) {
     let _ = rustix::process::kill_process(Pid::from_raw(pid.cast_signed()).unwrap(), signal);
 }
 
-/// The live processes that have an environment entry starting with `mark`.
-fn pids_with_env(mark: &str) -> Vec<u32> {
+/// The live processes that have an environment entry starting with `marker`.
+fn pids_with_env(marker: &str) -> Vec<u32> {
     let marked = |pid: &u32| {
         let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
-        environment.split(|&byte| byte == 0).any(|pair| pair.starts_with(mark.as_bytes()))
+        environment.split(|&byte| byte == 0).any(|pair| pair.starts_with(marker.as_bytes()))
     };
     let pids =
         fs::read_dir("/proc").unwrap().flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());

@@ -18,7 +18,7 @@ pub(super) fn is_notable(event: &Event) -> bool {
 pub(super) fn render<'a>(
     page: &Page<'_>,
     events: impl DoubleEndedIterator<Item = &'a Event>,
-    names_services: bool,
+    show_service: bool,
 ) -> Markup {
     let latest: Vec<_> = events.rev().take(EVENTS_SHOWN).collect();
     html! {
@@ -33,7 +33,7 @@ pub(super) fn render<'a>(
                     li id={ "event-" (event.cursor.unwrap_or_default()) } {
                         (widgets::time(event.at_ms, page.snapshot.polled_at_ms))
                         div {
-                            @for name in event.service.iter().filter(|_| names_services).chain(&event.host) {
+                            @for name in event.service.iter().filter(|_| show_service).chain(&event.host) {
                                 strong { (name) } " "
                             }
                             @if let (Some(id), None) = (event.rollout, &event.host) { strong { "r" (id) } " " }

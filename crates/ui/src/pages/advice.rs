@@ -1,7 +1,7 @@
 //! Renders a service's holds, with suggested commands.
 
 use api::{
-    format::{seconds, shortened, some_of},
+    format::{join_truncated, seconds, shortened},
     v1::{HostStatus, ServiceStatus},
     view::{HoldGroup, hold_groups},
 };
@@ -14,10 +14,10 @@ use super::{
 use crate::command::{self, Suggestion, is_placeholder, quote};
 
 const HOLDS_SHOWN: usize = 4;
-const HOSTS_NAMED: usize = 3;
+const HOSTS_SHOWN: usize = 3;
 
-/// The problems that need a person.
-pub(super) fn attention(page: &Page<'_>, service: &ServiceStatus) -> Markup {
+/// Renders the problems that need an operator's action.
+pub(super) fn action_needed(page: &Page<'_>, service: &ServiceStatus) -> Markup {
     let groups: Vec<_> =
         hold_groups(&service.holds).into_iter().filter(|it| it.first.waits_for_person()).collect();
     let hosts = host_advice(service);
@@ -25,7 +25,8 @@ pub(super) fn attention(page: &Page<'_>, service: &ServiceStatus) -> Markup {
         return html! {};
     }
     let tone = if service.capacity().condition.is_alarming() { Tone::Bad } else { Tone::Warn };
-    let (id, limit) = (format!("attention-{}", service.service), page.limit(HOLDS_SHOWN));
+    let id = format!("attention-{}", service.service);
+    let limit = page.limit(HOLDS_SHOWN);
     html! {
         section.card.callout.(tone.class()) id=(id) {
             header { (tone) h2 { "Action needed for " (service.service) } }
@@ -36,7 +37,7 @@ pub(super) fn attention(page: &Page<'_>, service: &ServiceStatus) -> Markup {
                     p.small.muted { "More help: " code { "deployinator explain " (quote(&group.first.name)) } }
                 }
             }
-            @for advice in &hosts { div.entry { (trusted(page, advice)) } }
+            @for advice in &hosts { div.entry { (render_trusted(page, advice)) } }
             (show_all(&id, limit, groups.len()))
             @if is_only_viewer(page, service) {
                 p.more { "You can only view " (service.service) ". Ask one of its operators to make changes." }
@@ -67,7 +68,7 @@ pub(super) fn waits(page: &Page<'_>, service: &ServiceStatus) -> Markup {
 }
 
 /// Renders trusted advice. It must be hard-coded, and contain no text from the fleet except names.
-pub(super) fn trusted(page: &Page<'_>, advice: &str) -> Markup {
+pub(super) fn render_trusted(page: &Page<'_>, advice: &str) -> Markup {
     suggestions(page, &command::split(advice, |_| true))
 }
 
@@ -106,7 +107,7 @@ fn reason(HoldGroup { first, others }: &HoldGroup<'_>) -> Markup {
     html! {
         span {
             (shortened(&first.text))
-            @if !others.is_empty() { span.muted { "; also " (some_of(others, HOSTS_NAMED)) } }
+            @if !others.is_empty() { span.muted { "; also " (join_truncated(others, HOSTS_SHOWN)) } }
         }
         span.aside {
             @if let Some(left_ms) = first.ends_in_ms { (seconds(left_ms)) " left" }
@@ -125,8 +126,9 @@ fn host_advice(service: &ServiceStatus) -> Vec<String> {
         |host: &HostStatus| service.holds.iter().any(|it| it.waits_for_person() && it.host() == host.host);
     let failing = service.hosts.iter().filter(|host| hosts::condition(host).0 == Tone::Bad && !is_held(host));
     let (silent, reachable): (Vec<_>, Vec<_>) = failing.partition(|host| host.silent_ms.is_some());
-    let names =
-        |hosts: &[&HostStatus]| some_of(&hosts.iter().map(|it| &it.host).collect::<Vec<_>>(), HOSTS_NAMED);
+    let names = |hosts: &[&HostStatus]| {
+        join_truncated(&hosts.iter().map(|it| &it.host).collect::<Vec<_>>(), HOSTS_SHOWN)
+    };
     let mut advice = Vec::new();
     match silent[..] {
         [] => (),

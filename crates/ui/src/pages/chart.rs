@@ -57,13 +57,13 @@ pub(super) fn render(page: &Page<'_>, timeline: &Timeline<'_>, is_system: bool) 
             @if !lanes.is_empty() {
                 div.more.inline {
                     span { "Sum over hosts:" }
-                    @for (activity, total_ms) in timeline.totals() { (chart.key(activity, total_ms)) }
+                    @for (activity, total_ms) in timeline.totals() { (chart.legend_entry(activity, total_ms)) }
                 }
             }
             @if 0 < waiting_ms {
                 div.more.inline {
                     span { "Whole rollout:" }
-                    (chart.key(Activity::Waiting, waiting_ms))
+                    (chart.legend_entry(Activity::Waiting, waiting_ms))
                     @if 0 < timeline.omitted_ms { span { (seconds(timeline.omitted_ms)) " of it is not drawn" } }
                 }
             }
@@ -110,19 +110,19 @@ impl Chart {
                 span.aside { (seconds(lane.busy_ms())) }
             }
             div.inline {
-                @for span in &lane.spans { (self.key(span.activity, span.length_ms)) }
+                @for span in &lane.spans { (self.legend_entry(span.activity, span.length_ms)) }
                 @if let Some(at_ms) = lane.failed_at_ms { span { "Failed at " (seconds(at_ms)) } }
             }
         }
     }
 
-    fn key(&self, activity: Activity, length_ms: u64) -> Markup {
+    fn legend_entry(&self, activity: Activity, length_ms: u64) -> Markup {
         html! { span.key.(class(activity)) { (self.label(activity)) " " strong { (seconds(length_ms)) } } }
     }
 
     fn label(&self, activity: Activity) -> String {
         match activity {
-            Activity::Rollout(word) => capitalized(&word.to_string()),
+            Activity::Rollout(phase) => capitalized(&phase.to_string()),
             Activity::Paused => "Paused".into(),
             Activity::Waiting => "Waiting".into(),
             Activity::Staging => "Staging".into(),

@@ -21,7 +21,7 @@ struct Failure<'a> {
     tail: &'a str,
 }
 
-pub(super) fn of_rollout(
+pub(super) fn for_rollout(
     page: &Page<'_>,
     service: &ServiceStatus,
     rollout: &Rollout,
@@ -31,8 +31,8 @@ pub(super) fn of_rollout(
     let mut failures: Vec<_> = events
         .iter()
         .filter_map(|event| match event.detail.as_ref()? {
-            Detail::Migration(moved) => of_program("bin/migrate", moved.state.as_ref()?),
-            Detail::Backup(moved) => of_program("before_migrate", moved.state.as_ref()?),
+            Detail::Migration(update) => program_failure("bin/migrate", update.state.as_ref()?),
+            Detail::Backup(update) => program_failure("before_migrate", update.state.as_ref()?),
             _ => None,
         })
         .collect();
@@ -40,25 +40,25 @@ pub(super) fn of_rollout(
     if failures.is_empty()
         && rollout.phase.as_ref().is_some_and(|it| it.outcome() == Outcome::FailedInMigration)
     {
-        let own = service
+        let migrations = service
             .migrations
             .iter()
             .filter(|migration| rollout.target.as_ref().is_some_and(|to| to.id == migration.release));
-        failures.extend(own.filter_map(|it| of_program("bin/migrate", it.state.as_ref()?)));
+        failures.extend(migrations.filter_map(|it| program_failure("bin/migrate", it.state.as_ref()?)));
     }
-    let on_hosts = rollout.failures.iter().chain(rollback.into_iter().flat_map(|it| &it.failures));
-    failures.extend(on_hosts.map(|failure| of_host(failure, service)));
+    let host_failures = rollout.failures.iter().chain(rollback.into_iter().flat_map(|it| &it.failures));
+    failures.extend(host_failures.map(|failure| host_failure(failure, service)));
     card(page, "failures", "What failed", &failures)
 }
 
-/// Failures outside the current rollout: a contract, crashes, and hosts that could not catch up.
-pub(super) fn of_service(page: &Page<'_>, service: &ServiceStatus, current: Option<&Rollout>) -> Markup {
+/// Failures outside the current rollout: a failed `bin/contract`, crashes, and hosts that could not catch up.
+pub(super) fn for_service(page: &Page<'_>, service: &ServiceStatus, current: Option<&Rollout>) -> Markup {
     let with_output = page.snapshot.events_of(&service.service).filter(|event| !event.tail.is_empty());
     let since_rollout = with_output.filter(|event| current.is_none_or(|it| it.began_ms <= event.at_ms));
     let last_output: BTreeMap<_, _> = since_rollout.map(|event| (event.host(), event)).collect();
     let failing =
         service.hosts.iter().filter(|host| host.silent_ms.is_none() && hosts::condition(host).0 == Tone::Bad);
-    let on_hosts = failing.filter_map(|host| {
+    let host_failures = failing.filter_map(|host| {
         let event = last_output.get(host.host.as_str())?;
         match event.detail.as_ref()? {
             Detail::Availability(change) => Some(Failure {
@@ -66,26 +66,26 @@ pub(super) fn of_service(page: &Page<'_>, service: &ServiceStatus, current: Opti
                 reason: &change.reason,
                 tail: &event.tail,
             }),
-            Detail::HostFailed(failure) if event.rollout.is_none() => Some(of_host(failure, service)),
+            Detail::HostFailed(failure) if event.rollout.is_none() => Some(host_failure(failure, service)),
             _ => None,
         }
     });
-    let contract = service.contract().and_then(|it| of_program("bin/contract", it.state.as_ref()?));
+    let contract = service.contract().and_then(|it| program_failure("bin/contract", it.state.as_ref()?));
     card(
         page,
         "crashes",
         "Failures outside rollouts",
-        &contract.into_iter().chain(on_hosts).collect::<Vec<_>>(),
+        &contract.into_iter().chain(host_failures).collect::<Vec<_>>(),
     )
 }
 
-fn of_host<'a>(failure: &'a HostFailure, service: &ServiceStatus) -> Failure<'a> {
+fn host_failure<'a>(failure: &'a HostFailure, service: &ServiceStatus) -> Failure<'a> {
     let title =
         format!("{} failed while {}", failure.host, widgets::phase(failure.phase(), service.is_system()));
     Failure { title, reason: &failure.reason, tail: &failure.tail }
 }
 
-fn of_program<'a>(program: &str, state: &'a MigrationState) -> Option<Failure<'a>> {
+fn program_failure<'a>(program: &str, state: &'a MigrationState) -> Option<Failure<'a>> {
     state.needs_verdict().then(|| Failure {
         title: program.to_owned(),
         reason: &state.reason,

@@ -21,7 +21,7 @@ pub(super) fn freeze(page: &Page<'_>) -> Markup {
             }
             div.entry {
                 @if let Some(by) = &freeze.by { p.reason { (shortened(&operator(by))) } }
-                (advice::trusted(page, "Rollbacks still work. Other rollouts wait until an operator runs: `deployinator thaw`"))
+                (advice::render_trusted(page, "Rollbacks still work. Other rollouts wait until an operator runs: `deployinator thaw`"))
             }
         }
     }
@@ -32,8 +32,8 @@ fn holds<'a>(service: &'a ServiceStatus, rollout: &'a Rollout) -> impl Iterator<
     service.holds.iter().filter(|hold| hold.rollout == Some(rollout.id) && hold.gate.is_some())
 }
 
-/// The state of a rollout that is held. Watching a quiet alarm counts as progress.
-pub(super) fn held(service: &ServiceStatus, rollout: &Rollout) -> Option<(Tone, String)> {
+/// The badge of a rollout that a gate, an alarm or the freeze blocks. An alarm's watch period does not count.
+pub(super) fn held_state(service: &ServiceStatus, rollout: &Rollout) -> Option<(Tone, String)> {
     let states = holds(service, rollout).filter_map(|hold| match hold.name.as_str() {
         "alarm_watch" => None,
         "alarm_firing" => Some((Tone::Bad, "alarm firing")),
@@ -42,7 +42,7 @@ pub(super) fn held(service: &ServiceStatus, rollout: &Rollout) -> Option<(Tone, 
         "frozen" => Some((Tone::Warn, "frozen")),
         _ => Some((Tone::Off, "gate closed")),
     });
-    states.min().map(|(tone, word)| (tone, word.to_owned()))
+    states.min().map(|(tone, label)| (tone, label.to_owned()))
 }
 
 /// The headline while a time window is closed. "Is being updated" would be misleading for a wait of days.
@@ -54,9 +54,9 @@ pub(super) fn window_headline(service: &ServiceStatus) -> Option<String> {
 
 pub(super) fn card(service: &ServiceStatus, rollout: &Rollout) -> Markup {
     let is_holding = |gate: &GateStatus| holds(service, rollout).any(|hold| hold.gate() == gate.name);
-    let mut rows: Vec<_> = rollout.gates.iter().map(|gate| current(gate, is_holding(gate))).collect();
+    let mut rows: Vec<_> = rollout.gates.iter().map(|gate| live_row(gate, is_holding(gate))).collect();
     if rows.is_empty() {
-        rows = recorded(rollout);
+        rows = history_rows(rollout);
     }
     html! {
         @if !rows.is_empty() {
@@ -68,7 +68,7 @@ pub(super) fn card(service: &ServiceStatus, rollout: &Rollout) -> Markup {
     }
 }
 
-fn current(gate: &GateStatus, is_holding: bool) -> Markup {
+fn live_row(gate: &GateStatus, is_holding: bool) -> Markup {
     let state = match gate.state() {
         GateState::Open => (Tone::Good, "open"),
         GateState::Passed => (Tone::Good, "passed"),
@@ -94,7 +94,7 @@ fn current(gate: &GateStatus, is_holding: bool) -> Markup {
 }
 
 /// The history does not record gate states, only approvals, overrides and fired alarms.
-fn recorded(rollout: &Rollout) -> Vec<Markup> {
+fn history_rows(rollout: &Rollout) -> Vec<Markup> {
     let fired =
         rollout.fired_alarm.iter().map(|name| row(name, (Tone::Bad, "fired"), "", &"it stopped the rollout"));
     let approvals = rollout.approvals.iter().map(|it| (it, (Tone::Good, "approved")));

@@ -25,8 +25,8 @@ pub(super) fn render(page: &Page<'_>, service: &ServiceStatus) -> Markup {
         let release = host.current.as_ref().map_or("", |it| &it.id);
         groups.entry((condition(host), host.part, release)).or_default().push(host);
     }
-    let folds =
-        |hosts: &[&HostStatus]| page.limit(GROUP_ABOVE) < service.hosts.len() && ROWS_PER_GROUP < hosts.len();
+    let is_collapsed =
+        |hosts: &[&HostStatus]| page.limit(GROUP_ABOVE) < service.hosts.len() && hosts.len() > ROWS_PER_GROUP;
     html! {
         section.card #hosts {
             header { h2 { "Hosts" } span.aside { (capacity(service)) } (meter(service)) }
@@ -34,7 +34,7 @@ pub(super) fn render(page: &Page<'_>, service: &ServiceStatus) -> Markup {
                 thead { tr { th { "Host" } th { "State" } th { "Release" } th { "Details" } } }
                 tbody {
                     @for (((_, label), part, release), hosts) in &groups {
-                        @if folds(hosts) {
+                        @if is_collapsed(hosts) {
                             tr id={ "hosts-" (label.replace(' ', "-")) "-" (part) "-" (release) } { (group(hosts, service)) }
                         } @else {
                             @for host in hosts { (row(host, service)) }
@@ -42,7 +42,7 @@ pub(super) fn render(page: &Page<'_>, service: &ServiceStatus) -> Markup {
                     }
                 }
             }
-            @if groups.values().any(|hosts| folds(hosts)) {
+            @if groups.values().any(|hosts| is_collapsed(hosts)) {
                 p.more { a href="?all#hosts" { "Show a row for each host" } }
             }
         }
@@ -51,12 +51,12 @@ pub(super) fn render(page: &Page<'_>, service: &ServiceStatus) -> Markup {
 
 pub(super) fn capacity(service: &ServiceStatus) -> String {
     let capacity = service.capacity();
-    let verdict = if service.is_system() { "healthy" } else { "in service" };
+    let label = if service.is_system() { "healthy" } else { "in service" };
     if capacity.expected == 0 {
-        return format!("No host is {verdict}");
+        return format!("No host is {label}");
     }
     format!(
-        "{} of {} {verdict}{}",
+        "{} of {} {label}{}",
         capacity.serving,
         count(capacity.expected, "host"),
         capacity.instances_suffix()
@@ -68,10 +68,11 @@ pub(super) fn meter(service: &ServiceStatus) -> Markup {
     let mut tones: Vec<Tone> = service.hosts.iter().map(|host| condition(host).0).collect();
     tones.sort_by(|a, b| b.cmp(a));
     // One failed host among a thousand must stay visible.
-    let least = tones.len() / MAX_SEGMENTS;
-    let (mut segments, mut total) = (Vec::new(), 0);
-    for run in tones.chunk_by(|a, b| a == b && MAX_SEGMENTS < tones.len()) {
-        let width = run.len().max(least) as u64;
+    let min_width = tones.len() / MAX_SEGMENTS;
+    let mut segments = Vec::new();
+    let mut total = 0;
+    for run in tones.chunk_by(|a, b| a == b && tones.len() > MAX_SEGMENTS) {
+        let width = run.len().max(min_width) as u64;
         segments.push((run[0], total, width));
         total += width;
     }
@@ -135,14 +136,14 @@ fn group(hosts: &[&HostStatus], service: &ServiceStatus) -> Markup {
         td { (widgets::release(first.current.as_ref(), &service.service)) }
         td.wide.muted {
             details {
-                summary { (part(first).unwrap_or("names")) }
+                summary { (rollout_label(first).unwrap_or("names")) }
                 p.names tabindex="0" { @for host in hosts { span { (host.host) } " " } }
             }
         }
     }
 }
 
-fn part(host: &HostStatus) -> Option<&'static str> {
+fn rollout_label(host: &HostStatus) -> Option<&'static str> {
     match host.part() {
         PartState::Pending => Some("not updated yet"),
         PartState::Changed => Some("updated"),
@@ -152,7 +153,7 @@ fn part(host: &HostStatus) -> Option<&'static str> {
 }
 
 fn notes(host: &HostStatus) -> Vec<String> {
-    let mut notes: Vec<_> = part(host).map(str::to_owned).into_iter().collect();
+    let mut notes: Vec<_> = rollout_label(host).map(str::to_owned).into_iter().collect();
     if let Some(change) = host.change.as_ref().filter(|it| it.phase() != HostPhase::Parked) {
         let phase = widgets::phase(change.phase(), change.for_system || host.system.is_some());
         notes.extend(change.for_system.then(|| "system change".to_owned()));
@@ -170,8 +171,8 @@ fn notes(host: &HostStatus) -> Vec<String> {
         notes.push(format!("unreachable for {}", seconds(silent_ms)));
     } else {
         let probe = host.health.as_ref().and_then(|it| it.probe.as_ref()).filter(|it| !it.passed);
-        let trouble = (!host.trouble.is_empty()).then(|| host.trouble.clone());
-        notes.extend(trouble.or_else(|| probe.map(|it| format!("probe: {}", it.reason))));
+        let problem = (!host.trouble.is_empty()).then(|| host.trouble.clone());
+        notes.extend(problem.or_else(|| probe.map(|it| format!("probe: {}", it.reason))));
         notes.extend(host.health.iter().flat_map(health_notes));
         notes.extend(host.memory().map(|memory| format!("memory {memory}")));
     }
@@ -186,7 +187,7 @@ fn health_notes(health: &Health) -> Vec<String> {
         all => notes.push(format!("{} of {} instances up", health.up(), all.len())),
     }
     let restarts = health.restarts() as usize;
-    notes.extend((0 < restarts).then(|| count(restarts, "restart")));
+    notes.extend((restarts > 0).then(|| count(restarts, "restart")));
     notes.extend(health.other.iter().map(|it| format!("also runs {} ({})", short(&it.release), it.step)));
     notes
 }

@@ -19,7 +19,7 @@ pub(super) fn render(page: &Page<'_>, service: &ServiceStatus) -> Markup {
                         @for note in job.notes() { p { (capitalized(&note)) } }
                         @if let Some(last) = &job.last {
                             p { "Last run " (last.to_string()) }
-                            @if let Some(hint) = last.output_hint(service) { (advice::trusted(page, &hint)) }
+                            @if let Some(hint) = last.output_hint(service) { (advice::render_trusted(page, &hint)) }
                         }
                     }
                 }

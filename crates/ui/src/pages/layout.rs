@@ -48,7 +48,8 @@ pub(super) fn document(page: &Page<'_>, route: Route<'_>, state: &str, content: 
 }
 
 fn header(page: &Page<'_>, route: Route<'_>) -> Markup {
-    let (home, snapshot) = (page.link(Route::Overview), page.snapshot);
+    let home = page.link(Route::Overview);
+    let snapshot = page.snapshot;
     html! {
         header.top {
             nav aria-label="Breadcrumb" {
@@ -75,7 +76,7 @@ fn header(page: &Page<'_>, route: Route<'_>) -> Markup {
 
 fn outage(page: &Page<'_>) -> Markup {
     let status = &page.snapshot.status;
-    let (title, reason, next) = match &page.snapshot.error {
+    let (title, reason, hint) = match &page.snapshot.error {
         Some(error @ ClientError::Refused { .. }) => (
             "The fleet refuses access",
             error.to_string(),
@@ -83,8 +84,8 @@ fn outage(page: &Page<'_>) -> Markup {
         ),
         Some(error) => ("The fleet does not answer", error.to_string(), html! {}),
         None if status.stale => {
-            let next = super::widgets::capitalized(&api::refusal::without_majority(&status.missing));
-            ("The fleet has no majority", status.stale_reason.clone(), advice::trusted(page, &next))
+            let hint = super::widgets::capitalized(&api::refusal::no_quorum_hint(&status.missing));
+            ("The fleet has no majority", status.stale_reason.clone(), advice::render_trusted(page, &hint))
         }
         None => return html! {},
     };
@@ -94,7 +95,7 @@ fn outage(page: &Page<'_>) -> Markup {
             div.entry {
                 p { strong { (reason) } }
                 p { "The last known state is shown below. This page keeps trying." }
-                (next)
+                (hint)
             }
         }
     }

@@ -24,7 +24,8 @@ use crate::{route::Route, snapshot::Snapshot};
 pub(crate) struct Page<'a> {
     pub(crate) snapshot: &'a Snapshot,
     pub(crate) token: &'a str,
-    /// A secret that the browser never sends. With it, the script notices when another program has taken the port.
+    /// A random id of this server process, which the browser never sends, so no other program can learn it. The page's
+    /// script compares it to detect that another program has taken over the port.
     pub(crate) instance: &'a str,
     pub(crate) fleet_options: &'a [String],
     /// Disables the truncation of long lists.
@@ -67,7 +68,7 @@ impl Page<'_> {
     }
 
     /// The maximum number of list entries to show.
-    fn limit(&self, usual: usize) -> usize {
-        if self.shows_all { usize::MAX } else { usual }
+    fn limit(&self, default: usize) -> usize {
+        if self.shows_all { usize::MAX } else { default }
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use api::{
-    format::{shortened, some_of},
+    format::{join_truncated, shortened},
     v1::ServiceStatus,
     view::{State, hold_groups},
 };
@@ -15,7 +15,7 @@ use super::{
 };
 use crate::route::Route;
 
-const HOSTS_NAMED: usize = 6;
+const HOSTS_SHOWN: usize = 6;
 
 pub(super) fn render(page: &Page<'_>) -> Markup {
     let snapshot = page.snapshot;
@@ -31,7 +31,7 @@ pub(super) fn render(page: &Page<'_>) -> Markup {
                 }
             }
         }
-        @for service in &services { (advice::attention(page, service)) }
+        @for service in &services { (advice::action_needed(page, service)) }
         (notices(page))
         // Omit routine per-host events, which would crowd out the rest.
         (activity::render(page, snapshot.events.iter().map(AsRef::as_ref).filter(|it| activity::is_notable(it)), true))
@@ -60,7 +60,8 @@ fn hero(page: &Page<'_>, services: &[&ServiceStatus]) -> Markup {
 }
 
 fn row(page: &Page<'_>, service: &ServiceStatus) -> Markup {
-    let (name, snapshot) = (&service.service, page.snapshot);
+    let name = &service.service;
+    let snapshot = page.snapshot;
     html! {
         tr id={ "service-" (name) } {
             th scope="row" { a href=(page.link(Route::Service(name))) { (name) } }
@@ -104,7 +105,7 @@ fn notices(page: &Page<'_>) -> Markup {
             section.card #notices {
                 header { (Tone::Warn) h2 { "Notices" } }
                 @for (hosts, text) in notices {
-                    p.entry { strong { (some_of(hosts, HOSTS_NAMED)) } ": " (shortened(text)) }
+                    p.entry { strong { (join_truncated(hosts, HOSTS_SHOWN)) } ": " (shortened(text)) }
                 }
             }
         }

@@ -13,12 +13,13 @@ use super::{
 use crate::{route::Route, timeline::Timeline};
 
 pub(super) fn render(page: &Page<'_>, service: &ServiceStatus, rollout: &Rollout) -> Markup {
-    let ((tone, state), name) = (live_state(service, rollout), &service.service);
+    let (tone, state) = live_state(service, rollout);
+    let name = &service.service;
     let summary = html! { "A rollout of " a href=(page.link(Route::Service(name))) { (name) } };
     let is_open = rollout.ended_ms.is_none();
     html! {
         (widgets::hero(tone, &format!("r{}: {state}", rollout.id), &summary))
-        @if is_open { (advice::attention(page, service)) }
+        @if is_open { (advice::action_needed(page, service)) }
         (card(page, service, rollout))
         @if is_open { (advice::waits(page, service)) }
         (details(page, service, rollout))
@@ -58,10 +59,10 @@ pub(super) fn card(page: &Page<'_>, service: &ServiceStatus, rollout: &Rollout) 
 /// The failures, gates and timeline of a rollout and its rollback.
 pub(super) fn details(page: &Page<'_>, service: &ServiceStatus, rollout: &Rollout) -> Markup {
     let events = events(page, service, rollout);
-    let is_held = gates::held(service, rollout).is_some();
+    let is_held = gates::held_state(service, rollout).is_some();
     let timeline = Timeline::new(rollout, &events, page.snapshot.status_at_ms, is_held);
     html! {
-        (failures::of_rollout(page, service, rollout, rollback(page, service, rollout), &events))
+        (failures::for_rollout(page, service, rollout, rollback(page, service, rollout), &events))
         (gates::card(service, rollout))
         (chart::render(page, &timeline, service.is_system()))
     }
@@ -69,18 +70,18 @@ pub(super) fn details(page: &Page<'_>, service: &ServiceStatus, rollout: &Rollou
 
 /// The rollout's state, or the kind of gate that holds it.
 pub(super) fn live_state(service: &ServiceStatus, rollout: &Rollout) -> (Tone, String) {
-    gates::held(service, rollout).unwrap_or_else(|| state(rollout))
+    gates::held_state(service, rollout).unwrap_or_else(|| state(rollout))
 }
 
 pub(super) fn state(rollout: &Rollout) -> (Tone, String) {
     let outcome = rollout.phase.as_ref().map(|phase| phase.outcome());
-    let tone = match (rollout.phase_word(), outcome) {
+    let tone = match (rollout.phase_kind(), outcome) {
         (RolloutWord::Ended, Some(Outcome::Completed)) => Tone::Good,
         (RolloutWord::Ended, Some(Outcome::Superseded | Outcome::Aborted)) => Tone::Off,
         (RolloutWord::Ended, _) => Tone::Bad,
         (RolloutWord::Halted | RolloutWord::RollingBack, _) => Tone::Warn,
         _ if rollout.paused.is_some() => return (Tone::Warn, "paused".into()),
-        (RolloutWord::Rolling, _) if rollout.goes_back() => return (Tone::Warn, "rolling back".into()),
+        (RolloutWord::Rolling, _) if rollout.is_rollback() => return (Tone::Warn, "rolling back".into()),
         (RolloutWord::Queued, _) => Tone::Pending,
         _ => Tone::Busy,
     };

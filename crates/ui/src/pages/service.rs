@@ -21,8 +21,8 @@ pub(super) fn render(page: &Page<'_>, service: &ServiceStatus) -> Markup {
     let current = page.snapshot.current_rollout(service);
     html! {
         (hero(page, service))
-        (advice::attention(page, service))
-        (failures::of_service(page, service, current))
+        (advice::action_needed(page, service))
+        (failures::for_service(page, service, current))
         @if let Some(current) = current { (rollout::card(page, service, current)) }
         (advice::waits(page, service))
         @if let Some(current) = current { (rollout::details(page, service, current)) }
@@ -37,7 +37,8 @@ pub(super) fn render(page: &Page<'_>, service: &ServiceStatus) -> Markup {
 }
 
 fn hero(page: &Page<'_>, service: &ServiceStatus) -> Markup {
-    let (name, state) = (&service.service, page.snapshot.state_of(service));
+    let name = &service.service;
+    let state = page.snapshot.state_of(service);
     if state == State::NotDeployed {
         let summary = html! { "Configured on " (widgets::count(service.hosts.len(), "host")) };
         return widgets::hero(Tone::Pending, &headline(service, state), &summary);
@@ -52,17 +53,18 @@ fn hero(page: &Page<'_>, service: &ServiceStatus) -> Markup {
 }
 
 pub(super) fn headline(service: &ServiceStatus, state: State) -> String {
-    let usual = widgets::headline(&service.service, state, false);
+    let base = widgets::headline(&service.service, state, false);
     match state {
-        State::InProgress => gates::window_headline(service).unwrap_or(usual),
-        State::Down | State::Degraded if service.is_rolling_back() => format!("{usual} and rolling back"),
-        _ => usual,
+        State::InProgress => gates::window_headline(service).unwrap_or(base),
+        State::Down | State::Degraded if service.is_rolling_back() => format!("{base} and rolling back"),
+        _ => base,
     }
 }
 
 fn history(page: &Page<'_>, service: &ServiceStatus) -> Markup {
-    let (name, rollouts, limit) =
-        (&service.service, page.snapshot.rollouts(service), page.limit(ROLLOUTS_SHOWN));
+    let name = &service.service;
+    let rollouts = page.snapshot.rollouts(service);
+    let limit = page.limit(ROLLOUTS_SHOWN);
     html! {
         @if !rollouts.is_empty() {
             section.card #history {
@@ -70,15 +72,15 @@ fn history(page: &Page<'_>, service: &ServiceStatus) -> Markup {
                 table {
                     thead { tr { @for title in HISTORY_COLUMNS { th { (title) } } } }
                     tbody {
-                        @for it in rollouts.iter().take(limit) {
-                            tr id={ "history-" (it.id) } {
-                                th scope="row" { a href=(page.link(Route::Rollout(name, it.id))) { "r" (it.id) } }
-                                td { (badge(rollout::live_state(service, it))) }
-                                td { (rollout::change(it)) }
-                                td.wide { @if let Some(by) = &it.by { (shortened(&by.reason)) } }
-                                td.number { (widgets::time(it.began_ms, page.snapshot.polled_at_ms)) }
-                                td.number { (rollout::duration(page, it)) }
-                                td.by.muted { @if let Some(by) = &it.by { (by.attribution()) } }
+                        @for entry in rollouts.iter().take(limit) {
+                            tr id={ "history-" (entry.id) } {
+                                th scope="row" { a href=(page.link(Route::Rollout(name, entry.id))) { "r" (entry.id) } }
+                                td { (badge(rollout::live_state(service, entry))) }
+                                td { (rollout::change(entry)) }
+                                td.wide { @if let Some(by) = &entry.by { (shortened(&by.reason)) } }
+                                td.number { (widgets::time(entry.began_ms, page.snapshot.polled_at_ms)) }
+                                td.number { (rollout::duration(page, entry)) }
+                                td.by.muted { @if let Some(by) = &entry.by { (by.attribution()) } }
                             }
                         }
                     }
@@ -99,7 +101,7 @@ fn commands(page: &Page<'_>, service: &ServiceStatus) -> Markup {
         }
         Some(active) => {
             advice.push(format!("Follow the rollout `deployinator watch --service {name}`"));
-            if !active.goes_back() && rollout::state(active).0 == Tone::Busy {
+            if !active.is_rollback() && rollout::state(active).0 == Tone::Busy {
                 advice.push(format!("Pause it `deployinator pause --service {name}`"));
                 advice.extend(
                     abort_label(service, active)
@@ -113,7 +115,8 @@ fn commands(page: &Page<'_>, service: &ServiceStatus) -> Markup {
             if let (Some(from), Some(to)) = (&service.completed, &service.rollback_target)
                 && floor <= to.generation()
             {
-                let (from, to) = (short(&from.id), short(&to.id));
+                let from = short(&from.id);
+                let to = short(&to.id);
                 advice.push(format!(
                     "Roll back to {to} `deployinator rollback --service {name} --from {from}`"
                 ));
@@ -127,7 +130,7 @@ fn commands(page: &Page<'_>, service: &ServiceStatus) -> Markup {
     html! {
         section.card #commands {
             header { h2 { "Commands" } }
-            div.entry { @for line in &advice { (advice::trusted(page, line)) } }
+            div.entry { @for line in &advice { (advice::render_trusted(page, line)) } }
         }
     }
 }
@@ -164,7 +167,8 @@ fn facts(page: &Page<'_>, service: &ServiceStatus) -> Markup {
     let warnings = service.active.iter().chain(&service.next).flat_map(|rollout| &rollout.warnings);
     facts.extend(warnings.map(|warning| ("Warning", warning.clone())));
     if !service.rolled_back.is_empty() {
-        facts.push(("Rolled back from", api::format::some_of(&service.rolled_back, QUARANTINES_SHOWN)));
+        facts
+            .push(("Rolled back from", api::format::join_truncated(&service.rolled_back, QUARANTINES_SHOWN)));
     }
     facts.extend(service.database.iter().flat_map(database_facts));
     let mut quarantine: Vec<_> = service.quarantine.iter().collect();
@@ -191,7 +195,7 @@ fn database_facts(database: &Database) -> Vec<(&'static str, String)> {
     facts.extend(database.restored_backup_label().map(|name| ("Restored from", name)));
     if let Some(contract) = &database.contract {
         let state = match (contract.state.as_ref().map(|it| it.word()), contract.due_in_ms) {
-            (Some(word), _) if word != MigrationWord::Never => word.to_string(),
+            (Some(status), _) if status != MigrationWord::Never => status.to_string(),
             (_, Some(0)) => "due".to_owned(),
             (_, Some(left_ms)) => format!("starts in {}", seconds(left_ms)),
             (_, None) => "runs on request".to_owned(),

@@ -21,60 +21,62 @@ enum Step {
 }
 
 pub(super) fn render(page: &Page<'_>, service: &ServiceStatus, rollout: &Rollout) -> Markup {
-    let (rollback, held) = (rollout::rollback(page, service, rollout), gates::held(service, rollout));
+    let rollback = rollout::rollback(page, service, rollout);
+    let held_state = gates::held_state(service, rollout);
     let migrates =
         rollout.kind() == RolloutKind::Push && rollout.target.as_ref().is_some_and(|it| it.migrates);
-    let reached = if held.is_some() { upcoming(rollout, migrates) } else { reached(rollout) };
+    let reached = if held_state.is_some() { blocked_step(rollout, migrates) } else { current_step(rollout) };
     let is_over = rollout.ended_ms.is_some() || rollback.is_some();
     let current = match rollback {
         Some(rollback) if rollback.aborted => (Tone::Off, "aborted".to_owned()),
         Some(_) if rollout.fired_alarm.is_some() => (Tone::Bad, "alarm fired".to_owned()),
         Some(_) => (Tone::Bad, "failed".to_owned()),
-        None => held.unwrap_or_else(|| rollout::state(rollout)),
+        None => held_state.unwrap_or_else(|| rollout::state(rollout)),
     };
     let item = |step: Step, title: &str, hosts: Option<String>| {
-        let (tone, word) = match step {
+        let (tone, label) = match step {
             _ if step == reached => (current.0, current.1.as_str()),
             _ if step < reached => (Tone::Good, "done"),
             _ => (Tone::Pending, if is_over { "not reached" } else { "pending" }),
         };
-        entry(tone, title, word, hosts.filter(|_| !is_over || step <= reached))
+        entry(tone, title, label, hosts.filter(|_| !is_over || step <= reached))
     };
     let (canaries, rest): (Vec<_>, Vec<_>) = rollout.parts.iter().partition(|part| part.wave == Some(0));
-    let hosts = |parts: &[&Part]| (0 < rollout.waves).then(|| progress(parts.iter().copied()));
+    let hosts = |parts: &[&Part]| (rollout.waves > 0).then(|| progress(parts.iter().copied()));
     let waves =
-        if 2 < rollout.waves { format!("Waves 1–{}", rollout.waves - 1) } else { "Other hosts".into() };
+        if rollout.waves > 2 { format!("Waves 1–{}", rollout.waves - 1) } else { "Other hosts".into() };
     html! {
         ol.steps {
             @if !rollout.is_undo() {
                 (item(Step::Stage, "Stage", None))
                 @if migrates || reached == Step::Migrate { (item(Step::Migrate, "Migrate", None)) }
-                (item(Step::Canary, if rollout.goes_back() { "Hosts" } else { "Canary" }, hosts(&canaries)))
+                (item(Step::Canary, if rollout.is_rollback() { "Hosts" } else { "Canary" }, hosts(&canaries)))
                 @if !rest.is_empty() { (item(Step::Waves, &waves, hosts(&rest))) }
             }
-            @if let Some(back) = rollback.or(rollout.is_undo().then_some(rollout)) {
-                @let (tone, word) = rollout::state(back);
-                (entry(tone, "Roll back", &word, Some(overall_progress(page, service, back))))
+            @if let Some(undo) = rollback.or(rollout.is_undo().then_some(rollout)) {
+                @let (tone, label) = rollout::state(undo);
+                (entry(tone, "Roll back", &label, Some(overall_progress(page, service, undo))))
             } @else { (item(Step::Done, "Finish", None)) }
         }
     }
 }
 
-/// The progress of a whole rollout. An automatic rollback lists the hosts that never left its target as changed; they
-/// are not counted.
+/// The progress of a whole rollout. An automatic rollback marks as `Changed` even the hosts that the failed rollout
+/// never touched. Those hosts are not counted.
 pub(super) fn overall_progress(page: &Page<'_>, service: &ServiceStatus, rollout: &Rollout) -> String {
     let cause = page.snapshot.rollouts(service).into_iter().find(|it| Some(it.id) == rollout.rollback_of);
     let Some(cause) = cause else { return progress(rollout.parts.iter()) };
     let started = cause.parts.iter().filter(|it| it.wave.is_some() && it.state() != PartState::Pending);
-    // The part of a host whose change was aborted is pending again.
+    // A host whose change was aborted is `Pending` again, so only the events show that it was touched.
     let events = page.snapshot.events_of(&service.service);
-    let moved = events.filter(|it| it.rollout == Some(cause.id) && it.kind == "host_moved");
-    let touched: BTreeSet<_> = started.map(|it| &it.host).chain(moved.flat_map(|it| &it.host)).collect();
-    let goes_back = |part: &&Part| {
+    let phase_events = events.filter(|it| it.rollout == Some(cause.id) && it.kind == "host_moved");
+    let touched: BTreeSet<_> =
+        started.map(|it| &it.host).chain(phase_events.flat_map(|it| &it.host)).collect();
+    let is_reverted = |part: &&Part| {
         part.state() != PartState::Changed || part.wave.is_some() || touched.contains(&part.host)
     };
-    if rollout.parts.iter().any(|part| goes_back(&part)) {
-        progress(rollout.parts.iter().filter(goes_back))
+    if rollout.parts.iter().any(|part| is_reverted(&part)) {
+        progress(rollout.parts.iter().filter(is_reverted))
     } else {
         "no host had changed".to_owned()
     }
@@ -87,35 +89,35 @@ fn progress<'a>(parts: impl Iterator<Item = &'a Part> + Clone) -> String {
     format!("{changed} of {}", count(counted.count(), "host"))
 }
 
-fn entry(tone: Tone, title: &str, word: &str, hosts: Option<String>) -> Markup {
+fn entry(tone: Tone, title: &str, label: &str, hosts: Option<String>) -> Markup {
     html! {
         li.step.(tone.class()) {
             (tone)
             strong { (title) }
-            span.small.muted { (capitalized(word)) @if let Some(hosts) = hosts { ", " (hosts) } }
+            span.small.muted { (capitalized(label)) @if let Some(hosts) = hosts { ", " (hosts) } }
         }
     }
 }
 
 /// The step that a gate keeps a rollout from beginning or finishing.
-fn upcoming(rollout: &Rollout, migrates: bool) -> Step {
-    let mut left =
+fn blocked_step(rollout: &Rollout, migrates: bool) -> Step {
+    let mut remaining =
         rollout.parts.iter().filter(|it| matches!(it.state(), PartState::Pending | PartState::Changing));
-    match reached(rollout) {
+    match current_step(rollout) {
         Step::Stage if migrates => Step::Migrate,
         Step::Stage => Step::Canary,
         step if rollout.waves == 0 => step,
-        _ if left.clone().next().is_none() => Step::Done,
-        _ if left.any(|part| part.wave == Some(0)) => Step::Canary,
+        _ if remaining.clone().next().is_none() => Step::Done,
+        _ if remaining.any(|part| part.wave == Some(0)) => Step::Canary,
         _ => Step::Waves,
     }
 }
 
 /// The step that a rollout is in, or in which it ended.
-fn reached(rollout: &Rollout) -> Step {
+fn current_step(rollout: &Rollout) -> Step {
     let Some(phase) = &rollout.phase else { return Step::Queue };
-    let word = if phase.word() == RolloutWord::Halted { phase.halted_during() } else { phase.word() };
-    match (word, phase.outcome(), rollout.waves) {
+    let kind = if phase.word() == RolloutWord::Halted { phase.halted_during() } else { phase.word() };
+    match (kind, phase.outcome(), rollout.waves) {
         (RolloutWord::Queued, ..) => Step::Queue,
         (_, Outcome::Completed, _) => Step::Done,
         (RolloutWord::Migrating, ..) | (_, Outcome::FailedInMigration, _) => Step::Migrate,

@@ -97,7 +97,7 @@ impl<'a> Timeline<'a> {
                 timeline.record_step(host, detail);
             }
         }
-        let is_waiting = rollout.paused.is_some() || rollout.phase_word() == RolloutWord::Halted;
+        let is_waiting = rollout.paused.is_some() || rollout.phase_kind() == RolloutWord::Halted;
         if rollout.ended_ms.is_none() && (!is_waiting || timeline.hosts.values().any(|lane| lane.is_open)) {
             timeline.advance(now_ms.saturating_sub(start_ms), false);
         }
@@ -105,8 +105,9 @@ impl<'a> Timeline<'a> {
         for lane in timeline.hosts.values_mut().chain([&mut timeline.overall]) {
             lane.extend_to(timeline.length_ms);
         }
-        // A host may look idle only because its step's first event is gone, or because its download has not ended.
-        let may_be_downloading = rollout.phase_word() == RolloutWord::Staging && !is_held;
+        // Mark waits only if idle hosts were really idle. A host also looks idle if the first event of its step is no
+        // longer retained, or while it downloads.
+        let may_be_downloading = rollout.phase_kind() == RolloutWord::Staging && !is_held;
         if timeline.is_complete && !may_be_downloading {
             let steps = timeline.hosts.values().flat_map(|lane| &lane.spans);
             timeline.overall.spans = waits::mark(&timeline.overall.spans, steps);
@@ -132,7 +133,7 @@ impl<'a> Timeline<'a> {
     fn advance(&mut self, elapsed_ms: u64, was_staging: bool) {
         // Each event is timestamped by the host that proposed it, so times can go backwards.
         let step_ms = elapsed_ms.saturating_sub(self.length_ms + self.omitted_ms);
-        if MAX_IDLE_MS < step_ms && !was_staging && !self.hosts.values().any(|lane| lane.is_open) {
+        if step_ms > MAX_IDLE_MS && !was_staging && !self.hosts.values().any(|lane| lane.is_open) {
             self.omitted_ms += step_ms;
         } else {
             self.length_ms += step_ms;
@@ -144,7 +145,7 @@ impl<'a> Timeline<'a> {
             Detail::RolloutBegan(_) => {
                 self.is_complete = true;
                 self.staging_since_ms = Some(self.length_ms);
-                self.phase = Some(match rollout.phase_word() {
+                self.phase = Some(match rollout.phase_kind() {
                     RolloutWord::Queued => RolloutWord::Queued,
                     _ if rollout.is_undo() => RolloutWord::Rolling,
                     _ => RolloutWord::Staging,
@@ -183,8 +184,8 @@ impl<'a> Timeline<'a> {
                 }
                 None
             }
-            Detail::Migration(moved) | Detail::Backup(moved) => {
-                match moved.state.as_ref().map(|it| it.word()) {
+            Detail::Migration(update) | Detail::Backup(update) => {
+                match update.state.as_ref().map(|it| it.word()) {
                     Some(MigrationWord::Running) if matches!(detail, Detail::Backup(_)) => {
                         Some(Activity::Backup)
                     }
@@ -197,7 +198,9 @@ impl<'a> Timeline<'a> {
                 }
             }
             Detail::Granted(_) => Some(Activity::Host(HostPhase::Granted)),
-            Detail::HostMoved(moved) => (moved.to() != HostPhase::Steady).then(|| Activity::Host(moved.to())),
+            Detail::HostMoved(update) => {
+                (update.to() != HostPhase::Steady).then(|| Activity::Host(update.to()))
+            }
             Detail::HostSettled(_) | Detail::Dropped(_) | Detail::LockBroken(_) => None,
             Detail::HostFailed(_) => {
                 lane.failed_at_ms = Some(self.length_ms);

@@ -1,4 +1,5 @@
-//! Finds the waits of a rollout. A wait for a gate has no event, so it is the time in which no host has a step.
+//! Finds the periods in which a rollout waited. Waiting for a gate produces no event, so a wait is inferred wherever no
+//! host is running a step.
 
 use std::ops::Range;
 
@@ -29,7 +30,7 @@ pub(super) fn mark<'a>(phases: &[Span], steps: impl Iterator<Item = &'a Span>) -
         let mut rest = range(phase);
         for gap in &gaps {
             let wait = gap.start.max(rest.start)..gap.end.min(rest.end);
-            if MIN_WAIT_MS <= wait.end.saturating_sub(wait.start) {
+            if wait.end.saturating_sub(wait.start) >= MIN_WAIT_MS {
                 push(phase.activity, rest.start..wait.start);
                 rest.start = wait.end;
                 push(Activity::Waiting, wait);
@@ -44,7 +45,8 @@ pub(super) fn mark<'a>(phases: &[Span], steps: impl Iterator<Item = &'a Span>) -
 fn gaps<'a>(steps: impl Iterator<Item = &'a Span>) -> Vec<Range<u64>> {
     let mut steps: Vec<_> = steps.map(range).collect();
     steps.sort_by_key(|step| step.start);
-    let (mut gaps, mut idle_since) = (Vec::new(), 0);
+    let mut gaps = Vec::new();
+    let mut idle_since = 0;
     for step in steps {
         if idle_since < step.start {
             gaps.push(idle_since..step.start);

@@ -66,7 +66,7 @@ pub fn remove_leftovers(dir: &Path, depth: usize) {
         let age = metadata.modified().ok().and_then(|modified| modified.elapsed().ok());
         if metadata.is_dir() && depth > 0 {
             remove_leftovers(&entry.path(), depth - 1);
-        } else if is_temporary && age.is_some_and(|age| LEFTOVER_AGE < age) {
+        } else if is_temporary && age.is_some_and(|age| age > LEFTOVER_AGE) {
             let _ = fs::remove_file(entry.path());
         }
     }

@@ -91,7 +91,7 @@ fn remove_or_enter(parent: &OwnedFd, name: &OsStr) -> Result<Option<(OwnedFd, Ve
     Ok(Some((directory, names)))
 }
 
-/// Keeping every level open would exhaust the file descriptors.
+/// Reopens the parent through `..`, because keeping every level open would exhaust the file descriptors.
 fn open_parent(directory: &OwnedFd, expected: &Stat) -> io::Result<OwnedFd> {
     let parent = openat(directory, "..", DIRECTORY, Mode::empty())?;
     let found = fstat(&parent)?;

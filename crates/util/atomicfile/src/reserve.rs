@@ -1,7 +1,8 @@
 //! Disk space and inodes that are set aside for small writes that must not fail.
 //!
-//! A reserve serves all files below the directory that contains it, and all processes of its owner. It is released in
-//! small pieces, each just before a write, because the program that has filled the disk takes whatever stays free.
+//! Any process of the reserve's owner can use it, for any file below the directory that contains the reserve. Space is
+//! released in small pieces, each just before a write, because the program that has filled the disk would use up any
+//! space that stayed free.
 
 use std::{
     fs::{self, DirBuilder, File},
@@ -22,7 +23,7 @@ pub const INODES: u64 = 32;
 
 const FOLDER: &str = "disk-reserve";
 const SPACE_FILE: &str = "space";
-/// The first piece that a write gets. Each further one is twice as large, up to [`MAX_PIECE_BYTES`].
+/// The space released for a write's first retry. It doubles with each further retry, up to [`MAX_PIECE_BYTES`].
 const BLOCK_BYTES: u64 = 4096;
 const MAX_PIECE_BYTES: u64 = 512 << 10;
 
@@ -103,7 +104,7 @@ impl Reserve {
 
     /// Releases an inode if only inodes are lacking, and otherwise `bytes`. Returns false if nothing is left.
     fn release(&mut self, bytes: u64) -> bool {
-        // XFS makes inodes from free space, so it reports none when it is out of space.
+        // Check for free space too: XFS allocates inodes from it, so a full XFS disk also reports no free inodes.
         let lacks_inodes = statvfs(&self.folder).is_ok_and(|disk| {
             disk.f_files > 0
                 && disk.f_ffree == 0
@@ -117,7 +118,8 @@ impl Reserve {
         had_space && self.space.set_len(self.length).is_ok()
     }
 
-    /// Takes back what a write has not used, up to `length`. XFS requires far more free space than it then uses.
+    /// Grows the reserve back towards `length` with the space that a write did not use. That can be most of it, because
+    /// XFS accepts a write only with far more free space than the write needs.
     fn reclaim(&mut self, length: u64) {
         let mut bytes = (length - self.length).next_power_of_two();
         while bytes >= BLOCK_BYTES {
@@ -131,7 +133,7 @@ impl Reserve {
     }
 }
 
-/// The nearest reserve above `path` that is on the same disk. Another user's folder could link to any file.
+/// The nearest reserve above `path` on the same disk. Skips other users' folders, which could link to any file.
 fn find(path: &Path) -> Option<PathBuf> {
     let device = fs::metadata(path.parent()?).ok()?.dev();
     let user = rustix::process::geteuid().as_raw();

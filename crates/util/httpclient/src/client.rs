@@ -84,8 +84,9 @@ impl Client {
     async fn follow(&self, mut request: Parts, limits: Limits) -> Result<Exchange, Error> {
         for redirects in 0..=self.max_redirects {
             let connect = async {
-                let (network, proxies) = (&*self.transport.network, self.proxies.as_deref());
-                let route = route::choose(network, proxies, &request.url, 0 < redirects).await?;
+                let network = &*self.transport.network;
+                let proxies = self.proxies.as_deref();
+                let route = route::choose(network, proxies, &request.url, redirects > 0).await?;
                 Ok((self.transport.connect(&request.url, &route).await?, route))
             };
             let (stream, route) = Deadline::start(limits.connect, "connection").run(connect).await?;

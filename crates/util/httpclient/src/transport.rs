@@ -130,11 +130,11 @@ pub(crate) async fn exchange(stream: Stream, request: &Parts, route: &Route) -> 
     };
     *message.uri_mut() = target.parse().map_err(|_| Error::Invalid("the URL is malformed"))?;
 
-    let broken = |error: hyper::Error| Error::Http { server: url.server(), cause: root_cause(&error) };
-    let (mut sender, connection) = http1::handshake(stream).await.map_err(broken)?;
+    let http_error = |error: hyper::Error| Error::Http { server: url.server(), cause: root_cause(&error) };
+    let (mut sender, connection) = http1::handshake(stream).await.map_err(http_error)?;
     // The connection's errors reach the caller through the response and its body.
     let connection = AbortOnDropHandle::new(tokio::spawn(async move { drop(connection.await) }));
-    let response = sender.send_request(message).await.map_err(broken)?;
+    let response = sender.send_request(message).await.map_err(http_error)?;
     if let Some(proxy) = proxy.filter(|_| response.status() == StatusCode::PROXY_AUTHENTICATION_REQUIRED) {
         return Err(Error::Proxy(format!("{} answered 407: proxy authorization required", proxy.server())));
     }

@@ -164,7 +164,7 @@ fn remove_dot_segments(path: &str) -> String {
 mod tests {
     use super::*;
 
-    fn whole(url: &Url) -> String {
+    fn full_url(url: &Url) -> String {
         url.origin() + url.target()
     }
 
@@ -175,7 +175,7 @@ mod tests {
             ("http://files.test:443?a=b#c", "http://files.test:443/?a=b"),
             ("http://[::1]:80/a/../%2F", "http://[::1]/a/../%2F"),
         ] {
-            assert_eq!(whole(&Url::parse(text).unwrap()), expected);
+            assert_eq!(full_url(&Url::parse(text).unwrap()), expected);
         }
     }
 
@@ -208,7 +208,7 @@ mod tests {
             ("?v=2", "https://h/a/b?v=2"),
             ("", "https://h/a/b?token=x/y"),
         ] {
-            assert_eq!(whole(&base.join(reference).unwrap()), expected, "{reference}");
+            assert_eq!(full_url(&base.join(reference).unwrap()), expected, "{reference}");
         }
     }
 }

@@ -44,11 +44,12 @@ pub struct Config {
 impl Config {
     /// Reads the configuration of the release in `root`.
     pub fn read(root: &Path) -> Result<Self, Error> {
-        let (path, mut bytes) = (root.join(CONFIG_FILE), Vec::new());
+        let path = root.join(CONFIG_FILE);
+        let mut bytes = Vec::new();
         let read = File::open(&path).and_then(|file| file.take(MAX_JSON_BYTES).read_to_end(&mut bytes));
         read.map_err(Error::io(&path))?;
         match serde_json::from_slice::<Self>(&bytes) {
-            Ok(config) => config.checked(),
+            Ok(config) => config.validated(),
             Err(error) => invalid(format!("{CONFIG_FILE} is invalid in line {}", error.line())),
         }
     }
@@ -62,7 +63,7 @@ impl Config {
             return invalid(format!("it is an image for {}, not for Linux", image.os()));
         }
         let config = image.config().clone().unwrap_or_default();
-        let list = |words: &Option<Vec<String>>| words.clone().unwrap_or_default();
+        let list = |items: &Option<Vec<String>>| items.clone().unwrap_or_default();
         let text = |text: &Option<String>| text.clone().unwrap_or_default();
         let variable = |text: &String| {
             let (name, value) = text.split_once('=').filter(|(name, _)| !name.is_empty())?;
@@ -73,8 +74,8 @@ impl Config {
         let config = Self {
             architecture: image.architecture().to_string(),
             layers: image.rootfs().diff_ids().iter().map(layer).collect(),
-            // Docker resets an inherited entry point with one empty word.
-            entrypoint: Some(list(config.entrypoint())).filter(|words| *words != [""]).unwrap_or_default(),
+            // Docker resets an inherited entry point with a single empty string.
+            entrypoint: Some(list(config.entrypoint())).filter(|items| *items != [""]).unwrap_or_default(),
             cmd: list(config.cmd()),
             environment: list(config.env()).iter().filter_map(variable).collect(),
             working_directory: Path::new("/").join(text(config.working_dir())).components().collect(),
@@ -83,10 +84,10 @@ impl Config {
             ports: list(config.exposed_ports()).iter().filter_map(port).collect(),
             volumes: list(config.volumes()).iter().map(|path| Path::new("/").join(path)).collect(),
         };
-        config.checked()
+        config.validated()
     }
 
-    fn checked(self) -> Result<Self, Error> {
+    fn validated(self) -> Result<Self, Error> {
         let variables = self.environment.iter().flat_map(|(name, value)| [name, value]);
         if self.entrypoint.iter().chain(&self.cmd).chain(variables).any(|text| text.contains('\0')) {
             return invalid("its command or one of its variables contains a NUL byte");
@@ -94,7 +95,7 @@ impl Config {
         if !self.working_directory.is_absolute() {
             return invalid("its working directory is not an absolute path");
         }
-        if MAX_LAYERS < self.layers.len() {
+        if self.layers.len() > MAX_LAYERS {
             return invalid(format!("it has more than {MAX_LAYERS} layers"));
         }
         if !self.layers.iter().all(|layer| is_sha256(layer)) {
@@ -124,14 +125,17 @@ impl Config {
         is_shell && flag == "-c" && !script.split('$').skip(1).any(is_argument)
     }
 
-    /// Like [`Self::docker_argv`], for a service without the key `container`. A command also replaces an entry point that
-    /// has no `CMD` or is in shell form, and `entrypoint` keeps `CMD`.
+    /// The program and arguments for a service without the configuration key `container`. Differs from
+    /// [`Self::docker_argv`] in two ways:
+    ///
+    /// - `command` also replaces the image's entry point, if that is in shell form or the image has no `CMD`.
+    /// - `entrypoint` does not discard the image's `CMD`.
     #[must_use]
     pub fn argv(&self, entrypoint: Option<&[String]>, command: Option<&[String]>) -> Vec<String> {
         let is_shell_form = matches!(&self.entrypoint[..], [_, flag, _] if flag == "-c");
         let is_replaced = command.is_some() && (self.cmd.is_empty() || is_shell_form);
-        let own = if is_replaced { &[] } else { &self.entrypoint[..] };
-        [entrypoint.unwrap_or(own), command.unwrap_or(&self.cmd)].concat()
+        let image_entrypoint = if is_replaced { &[] } else { &self.entrypoint[..] };
+        [entrypoint.unwrap_or(image_entrypoint), command.unwrap_or(&self.cmd)].concat()
     }
 
     /// The stop signal in the form `SIGQUIT`, if the image sets one.

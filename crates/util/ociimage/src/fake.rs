@@ -91,7 +91,7 @@ impl Image {
     /// An image for this machine.
     #[must_use]
     pub fn new(config: Value, layers: Vec<Vec<u8>>) -> Self {
-        Self { architecture: Platform::own().architecture, config, layers }
+        Self { architecture: Platform::native().architecture, config, layers }
     }
 
     fn configuration(&self) -> Vec<u8> {
@@ -103,10 +103,11 @@ impl Image {
 
     /// The archive that `docker save` wrote before Docker 25. It stores a repeated layer as a link.
     #[must_use]
-    pub fn saved(&self) -> Vec<u8> {
+    pub fn docker_archive(&self) -> Vec<u8> {
         let config = self.configuration();
         let name = format!("{}.json", sha256(&config));
-        let (mut archive, mut paths) = (Layer::default().file(&name, 0o644, config), Vec::new());
+        let mut archive = Layer::default().file(&name, 0o644, config);
+        let mut paths = Vec::new();
         for (number, layer) in self.layers.iter().enumerate() {
             let path = format!("{number:064}/layer.tar");
             archive = match self.layers[..number].iter().position(|earlier| earlier == layer) {
@@ -142,7 +143,8 @@ impl Image {
 
 /// Returns the blob's descriptor. `kind` is the end of its media type.
 pub fn add_blob(layout: &Path, kind: &str, content: &[u8]) -> Value {
-    let (folder, digest) = (layout.join("blobs/sha256"), sha256(content));
+    let folder = layout.join("blobs/sha256");
+    let digest = sha256(content);
     fs::create_dir_all(&folder)
         .and_then(|()| fs::write(folder.join(&digest), content))
         .expect("write a blob");

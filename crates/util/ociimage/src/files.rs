@@ -14,17 +14,18 @@ const MAX_STEPS: usize = 1024;
 
 /// The type of an entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Found {
+pub enum EntryKind {
     Directory,
     File { is_executable: bool },
     Link(PathBuf),
     Other,
 }
 
-/// The files of an image. The required methods take relative paths without links among their parents.
+/// The files of an image. `entry` and `content` expect a resolved path: relative to the root, and with no symlink among
+/// its parent directories.
 pub trait Files {
     /// Does not follow a link.
-    fn entry(&self, resolved: &Path) -> Option<Found>;
+    fn entry(&self, resolved: &Path) -> Option<EntryKind>;
 
     /// Reads the first `limit` bytes of a regular file.
     fn content(&self, resolved: &Path, limit: u64) -> io::Result<Vec<u8>>;
@@ -32,7 +33,9 @@ pub trait Files {
     /// The path relative to the root, without links. It need not exist. `None` if its links form a loop.
     fn resolve(&self, path: &Path) -> Option<PathBuf> {
         let parts = |path: &Path| -> Vec<PathBuf> { path.iter().rev().map(PathBuf::from).collect() };
-        let (mut resolved, mut pending, mut links) = (PathBuf::new(), parts(path), 0);
+        let mut resolved = PathBuf::new();
+        let mut pending = parts(path);
+        let mut links = 0;
         for _ in 0..MAX_STEPS {
             let Some(part) = pending.pop() else { return Some(resolved) };
             match part.components().next()? {
@@ -41,7 +44,7 @@ pub trait Files {
                 Component::ParentDir => drop(resolved.pop()),
                 Component::Normal(name) => {
                     resolved.push(name);
-                    if let Some(Found::Link(target)) = self.entry(&resolved) {
+                    if let Some(EntryKind::Link(target)) = self.entry(&resolved) {
                         links = Some(links + 1).filter(|links| *links <= MAX_LINKS)?;
                         resolved.pop();
                         pending.extend(parts(&target));
@@ -53,13 +56,13 @@ pub trait Files {
     }
 
     /// Follows links.
-    fn find(&self, path: &Path) -> Option<Found> {
+    fn find(&self, path: &Path) -> Option<EntryKind> {
         self.entry(&self.resolve(path)?)
     }
 
     /// Reads the first `limit` bytes at `path`, if that is a regular file.
     fn read(&self, path: &Path, limit: u64) -> io::Result<Option<Vec<u8>>> {
-        let file = self.resolve(path).filter(|path| matches!(self.entry(path), Some(Found::File { .. })));
+        let file = self.resolve(path).filter(|path| matches!(self.entry(path), Some(EntryKind::File { .. })));
         file.map(|file| self.content(&file, limit)).transpose()
     }
 
@@ -67,7 +70,7 @@ pub trait Files {
     fn find_program(&self, program: &str, directory: &Path, path: &str) -> Option<PathBuf> {
         let folders = if program.contains('/') { "" } else { path };
         let mut files = folders.split(':').map(|folder| directory.join(folder).join(program));
-        files.find(|file| self.find(file) == Some(Found::File { is_executable: true }))
+        files.find(|file| self.find(file) == Some(EntryKind::File { is_executable: true }))
     }
 }
 
@@ -76,14 +79,16 @@ pub trait Files {
 pub struct Directory<'a>(pub &'a Path);
 
 impl Files for Directory<'_> {
-    fn entry(&self, resolved: &Path) -> Option<Found> {
+    fn entry(&self, resolved: &Path) -> Option<EntryKind> {
         let path = self.0.join(resolved);
-        let found = path.symlink_metadata().ok()?;
-        Some(match found.file_type() {
-            kind if kind.is_dir() => Found::Directory,
-            kind if kind.is_file() => Found::File { is_executable: found.permissions().mode() & 0o111 != 0 },
-            kind if kind.is_symlink() => Found::Link(fs::read_link(path).ok()?),
-            _ => Found::Other,
+        let metadata = path.symlink_metadata().ok()?;
+        Some(match metadata.file_type() {
+            kind if kind.is_dir() => EntryKind::Directory,
+            kind if kind.is_file() => {
+                EntryKind::File { is_executable: metadata.permissions().mode() & 0o111 != 0 }
+            }
+            kind if kind.is_symlink() => EntryKind::Link(fs::read_link(path).ok()?),
+            _ => EntryKind::Other,
         })
     }
 

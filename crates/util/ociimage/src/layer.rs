@@ -58,18 +58,19 @@ pub(crate) enum Change {
 /// Calls `apply` with the relative path of each entry, in order.
 pub(crate) fn read(
     layer: usize,
-    mut from: impl Read + Seek,
+    mut reader: impl Read + Seek,
     mut apply: impl FnMut(&Path, Change) -> Result<(), String>,
 ) -> Result<(), String> {
     let damaged = |error: io::Error| {
         format!("it is damaged, or not a tar archive ({:.200})", error.to_string().escape_debug().to_string())
     };
-    let length = from.seek(SeekFrom::End(0)).and_then(|length| from.rewind().map(|()| length));
-    let (length, left) = (length.map_err(damaged)?, Cell::new(MAX_HEADER_BYTES));
-    let mut archive = tar::Archive::new(Limited { from, left: &left });
+    let length = reader.seek(SeekFrom::End(0)).and_then(|length| reader.rewind().map(|()| length));
+    let length = length.map_err(damaged)?;
+    let remaining = Cell::new(MAX_HEADER_BYTES);
+    let mut archive = tar::Archive::new(LimitedReader { reader, remaining: &remaining });
     for entry in archive.entries_with_seek().map_err(damaged)? {
         let mut entry = entry.map_err(damaged)?;
-        left.set(MAX_HEADER_BYTES);
+        remaining.set(MAX_HEADER_BYTES);
         if entry.header().entry_type().is_pax_global_extensions() {
             continue;
         }
@@ -88,7 +89,7 @@ fn change(entry: &mut tar::Entry<'_, impl Read>, layer: usize, length: u64) -> R
                 .map(Change::HardLink)
                 .map_err(|why| format!("is a hard link, and {why}"));
         }
-        EntryType::Symlink if target.is_empty() || MAX_PATH_BYTES < target.len() || target.contains(&0) => {
+        EntryType::Symlink if target.is_empty() || target.len() > MAX_PATH_BYTES || target.contains(&0) => {
             return Err("is a link without a valid target".into());
         }
         EntryType::Symlink => Kind::Link(OsStr::from_bytes(&target).into()),
@@ -101,7 +102,8 @@ fn change(entry: &mut tar::Entry<'_, impl Read>, layer: usize, length: u64) -> R
             );
         }
         EntryType::Regular | EntryType::Continuous => {
-            let (offset, bytes) = (entry.raw_file_position(), entry.size());
+            let offset = entry.raw_file_position();
+            let bytes = entry.size();
             if offset.checked_add(bytes).is_none_or(|end| length < end) {
                 return Err("is truncated".into());
             }
@@ -111,7 +113,7 @@ fn change(entry: &mut tar::Entry<'_, impl Read>, layer: usize, length: u64) -> R
         EntryType::Char | EntryType::Block => Kind::Device,
         _ => return Err("is of an unknown type".into()),
     };
-    // Go's reader takes an empty field as 0.
+    // An unreadable field counts as 0, because Go's tar reader, which Docker uses, treats an empty field as 0.
     let header = entry.header();
     let metadata = Metadata {
         mode: header.mode().unwrap_or_default() & 0o7777,
@@ -129,10 +131,11 @@ fn is_pax_sparse(entry: &mut tar::Entry<'_, impl Read>) -> bool {
 
 /// Normalizes a name. An absolute one starts at the image's root.
 fn relative(name: &[u8]) -> Result<PathBuf, String> {
-    if MAX_PATH_BYTES < name.len() || name.contains(&0) {
+    if name.len() > MAX_PATH_BYTES || name.contains(&0) {
         return Err(format!("a name has a NUL byte, or more than {MAX_PATH_BYTES} bytes"));
     }
-    let (name, mut path) = (Path::new(OsStr::from_bytes(name)), PathBuf::new());
+    let name = Path::new(OsStr::from_bytes(name));
+    let mut path = PathBuf::new();
     for part in name.components() {
         match part {
             Component::Normal(part) => path.push(part),
@@ -145,25 +148,25 @@ fn relative(name: &[u8]) -> Result<PathBuf, String> {
     Ok(path)
 }
 
-/// Fails once it has read `left` bytes.
-struct Limited<'a, R> {
-    from: R,
-    left: &'a Cell<u64>,
+/// Fails once it has read `remaining` bytes.
+struct LimitedReader<'a, R> {
+    reader: R,
+    remaining: &'a Cell<u64>,
 }
 
-impl<R: Read> Read for Limited<'_, R> {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        if self.left.get() == 0 {
+impl<R: Read> Read for LimitedReader<'_, R> {
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+        if self.remaining.get() == 0 {
             return Err(io::Error::other("too much metadata between two files"));
         }
-        let count = self.from.by_ref().take(self.left.get()).read(into)?;
-        self.left.set(self.left.get() - count as u64);
+        let count = self.reader.by_ref().take(self.remaining.get()).read(buf)?;
+        self.remaining.set(self.remaining.get() - count as u64);
         Ok(count)
     }
 }
 
-impl<R: Seek> Seek for Limited<'_, R> {
+impl<R: Seek> Seek for LimitedReader<'_, R> {
     fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
-        self.from.seek(to)
+        self.reader.seek(to)
     }
 }

@@ -26,8 +26,9 @@ const BUFFER_BYTES: usize = 256 << 10;
 /// Whether the directory holds images. One with `bin/serve` is a directory release.
 #[must_use]
 pub fn is_layout(root: &Path) -> bool {
-    let saved = || Store { root, is_confined: true }.saved_images().is_ok_and(|images| !images.is_empty());
-    !is_directory_release(root) && (root.join("oci-layout").exists() || saved())
+    let is_docker_save =
+        || Store { root, is_confined: true }.saved_images().is_ok_and(|images| !images.is_empty());
+    !is_directory_release(root) && (root.join("oci-layout").exists() || is_docker_save())
 }
 
 /// Chooses among several images.
@@ -43,7 +44,7 @@ pub struct Layout {
     pub config: Config,
     /// In the order of `config.layers`.
     pub layers: Vec<Blob>,
-    /// The commit in its label. It is not in `config`, because labels are no part of the release id.
+    /// The commit from the image's revision label. It is not in `config`, because labels must not affect the release id.
     pub revision: Option<String>,
 }
 
@@ -75,7 +76,8 @@ impl Layout {
         let revision = labels.and_then(|labels| labels.get(REVISION_LABEL)).cloned();
         let config = Config::from_oci(&config)?;
         if config.layers.len() != layers.len() {
-            let (listed, configured) = (layers.len(), config.layers.len());
+            let listed = layers.len();
+            let configured = config.layers.len();
             return invalid(format!(
                 "its manifest lists {listed} layers, but its configuration {configured}"
             ));
@@ -94,7 +96,7 @@ impl Blob {
     /// Passes the uncompressed layer to `consume`, and then checks the file's digest.
     pub fn read<T>(&self, consume: impl FnOnce(&mut dyn Read) -> T) -> Result<T, Error> {
         let read = || {
-            let hashing = Hashing { from: File::open(&self.path)?, hash: Sha256::new() };
+            let hashing = HashingReader { inner: File::open(&self.path)?, hash: Sha256::new() };
             let mut file = BufReader::with_capacity(BUFFER_BYTES, hashing);
             let consumed = match compression(file.fill_buf()?) {
                 Some(Compression::Gzip) => consume(&mut MultiGzDecoder::new(&mut file)),
@@ -104,13 +106,13 @@ impl Blob {
             io::copy(&mut file, &mut io::sink())?;
             Ok((consumed, hex(&file.into_inner().hash.finalize())))
         };
-        let (consumed, found) = read().map_err(Error::io(&self.path))?;
-        self.check(&found).map(|()| consumed)
+        let (consumed, actual) = read().map_err(Error::io(&self.path))?;
+        self.check(&actual).map(|()| consumed)
     }
 
     /// Compares the file's SHA-256, in hex, with its digest.
-    pub fn check(&self, found: &str) -> Result<(), Error> {
-        match self.digest.as_ref().filter(|digest| *digest != found) {
+    pub fn check(&self, actual: &str) -> Result<(), Error> {
+        match self.digest.as_ref().filter(|digest| *digest != actual) {
             Some(digest) => invalid(format!("the blob {} does not match its digest", short(digest))),
             None => Ok(()),
         }
@@ -122,7 +124,7 @@ enum Compression {
     Zstd,
 }
 
-/// Goes by the first bytes, because `docker save` records no media type.
+/// Detects the compression from the magic bytes, because `docker save` records no media type.
 fn compression(start: &[u8]) -> Option<Compression> {
     match start {
         [0x1f, 0x8b, ..] => Some(Compression::Gzip),
@@ -131,15 +133,15 @@ fn compression(start: &[u8]) -> Option<Compression> {
     }
 }
 
-struct Hashing {
-    from: File,
+struct HashingReader {
+    inner: File,
     hash: Sha256,
 }
 
-impl Read for Hashing {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        let count = self.from.read(into)?;
-        self.hash.update(&into[..count]);
+impl Read for HashingReader {
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+        let count = self.inner.read(buf)?;
+        self.hash.update(&buf[..count]);
         Ok(count)
     }
 }
@@ -173,17 +175,17 @@ impl Store<'_> {
     fn select_saved(&self, selection: &Selection) -> Result<Parts, Error> {
         let tags = |image: &SavedImage| image.repo_tags.clone().unwrap_or_default();
         let images = with_tag(self.saved_images()?, selection, tags, |image| image.config.clone())?;
-        let named = |name: &str| {
+        let file_with_digest = |name: &str| {
             let digest = name.rsplit(['/', ':']).next().map(|name| name.trim_end_matches(".json"));
             self.file(name, digest.filter(|digest| is_sha256(digest)))
         };
         let layer = |name: &String| match name.starts_with("blobs/") {
-            true => named(name),
+            true => file_with_digest(name),
             // Older tools name a layer by the hash of its uncompressed content, or by no hash.
             false => self.file(name, None),
         };
-        let layers = images[0].layers.iter().map(layer).collect::<Result<_, _>>().map_err(incomplete)?;
-        Ok((parse(&named(&images[0].config)?, "configuration")?, layers))
+        let layers = images[0].layers.iter().map(layer).collect::<Result<_, _>>().map_err(add_pull_hint)?;
+        Ok((parse(&file_with_digest(&images[0].config)?, "configuration")?, layers))
     }
 
     fn select_in_index(&self, selection: &Selection) -> Result<Parts, Error> {
@@ -207,7 +209,7 @@ impl Store<'_> {
             .iter()
             .map(|layer| self.blob(layer))
             .collect::<Result<_, _>>()
-            .map_err(incomplete)?;
+            .map_err(add_pull_hint)?;
         Ok((parse(&self.blob(manifest.config())?, "configuration")?, layers))
     }
 
@@ -253,8 +255,9 @@ impl Store<'_> {
     }
 }
 
-/// `docker save` succeeds without the layers that Docker has only in unpacked form.
-fn incomplete(error: Error) -> Error {
+/// Adds advice to an error about a missing layer. `docker save` silently omits the layers that Docker has only in
+/// unpacked form.
+fn add_pull_hint(error: Error) -> Error {
     match error {
         Error::Invalid(problem) => {
             Error::Invalid(format!("{problem}; pull or build the image again, and then save it"))
@@ -263,7 +266,7 @@ fn incomplete(error: Error) -> Error {
     }
 }
 
-/// Leaves out attestations, signatures and other systems.
+/// Whether the descriptor may be a Linux image, and not an attestation, a signature or an image for another OS.
 fn is_runnable(descriptor: &Descriptor) -> bool {
     let is_reference =
         |key: &String| key == "vnd.docker.reference.type" || key == "io.containerd.manifest.subject";
@@ -300,7 +303,7 @@ fn with_tag<T>(
     }
 }
 
-/// The only manifest is returned whatever its platform, because the caller may not know the hosts'.
+/// Selects the manifest for `wanted`. A sole manifest always matches, as the caller may not know the hosts' platform.
 fn for_platform<'a>(manifests: &'a [Descriptor], wanted: &Platform) -> Result<&'a Descriptor, Error> {
     let platform = |descriptor: &Descriptor| {
         let platform = descriptor.platform().as_ref()?;
@@ -322,13 +325,13 @@ fn for_platform<'a>(manifests: &'a [Descriptor], wanted: &Platform) -> Result<&'
     }
 }
 
-fn parse<T: DeserializeOwned>(blob: &Blob, what: &str) -> Result<T, Error> {
+fn parse<T: DeserializeOwned>(blob: &Blob, document: &str) -> Result<T, Error> {
     let mut bytes = Vec::new();
     let read = File::open(&blob.path).and_then(|file| file.take(MAX_JSON_BYTES + 1).read_to_end(&mut bytes));
-    if MAX_JSON_BYTES < read.map_err(Error::io(&blob.path))? as u64 {
-        return invalid(format!("its {what} is larger than {} MiB", MAX_JSON_BYTES >> 20));
+    if read.map_err(Error::io(&blob.path))? as u64 > MAX_JSON_BYTES {
+        return invalid(format!("its {document} is larger than {} MiB", MAX_JSON_BYTES >> 20));
     }
     blob.check(&hex(&Sha256::digest(&bytes)))?;
     serde_json::from_slice(&bytes)
-        .or_else(|error| invalid(format!("its {what} is invalid: {:.200}", error.to_string())))
+        .or_else(|error| invalid(format!("its {document} is invalid: {:.200}", error.to_string())))
 }

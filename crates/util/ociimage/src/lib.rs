@@ -26,7 +26,7 @@ use std::{
 
 pub use self::{
     config::{Config, DEFAULT_PATH},
-    files::{Directory, Files, Found},
+    files::{Directory, EntryKind, Files},
     layer::{Content, Entry, Kind, Metadata},
     layout::{Blob, Layout, Selection, is_layout},
     platform::Platform,
@@ -45,7 +45,7 @@ pub fn is_release(root: &Path) -> bool {
     root.join(CONFIG_FILE).symlink_metadata().is_ok() && !is_directory_release(root)
 }
 
-/// Such a release may contain an image among its files.
+/// Whether `root` is an ordinary directory release, which may contain an image among its files.
 fn is_directory_release(root: &Path) -> bool {
     ["bin/serve", "bin/apply"].iter().any(|program| root.join(program).symlink_metadata().is_ok())
 }

@@ -12,13 +12,13 @@ pub struct Platform {
 impl Platform {
     /// The platform of this machine's processor.
     #[must_use]
-    pub fn own() -> Self {
+    pub fn native() -> Self {
         Self { architecture: oci_spec::image::Arch::default().to_string(), variant: None }
     }
 
     /// Whether programs for `architecture` run on this platform.
     #[must_use]
-    pub fn runs(&self, architecture: &str) -> bool {
+    pub fn can_run(&self, architecture: &str) -> bool {
         self.architecture == architecture
             || matches!((self.architecture.as_str(), architecture), ("amd64", "386") | ("arm64", "arm"))
     }

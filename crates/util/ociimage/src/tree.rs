@@ -14,7 +14,7 @@ use std::{
 };
 
 use crate::{
-    Config, Content, Entry, Error, Files, Found, Kind, Metadata, invalid,
+    Config, Content, Entry, EntryKind, Error, Files, Kind, Metadata, invalid,
     layer::{self, Change, MAX_PATH_BYTES},
     layer_path, short,
 };
@@ -73,12 +73,12 @@ impl Tree {
         &self.files[layer]
     }
 
-    pub(crate) fn add_layer(&mut self, from: impl Read + Seek) -> Result<(), String> {
+    pub(crate) fn add_layer(&mut self, reader: impl Read + Seek) -> Result<(), String> {
         let layer = self.files.len();
         self.files.push(Vec::new());
         self.last_parent = None;
         self.cleared.clear();
-        layer::read(layer, from, |path, change| self.apply(layer, path, change))
+        layer::read(layer, reader, |path, change| self.apply(layer, path, change))
     }
 
     fn apply(&mut self, layer: usize, path: &Path, change: Change) -> Result<(), String> {
@@ -125,7 +125,8 @@ impl Tree {
 
     /// Returns the resolved `parent`.
     fn create_parents(&mut self, layer: usize, parent: &Path) -> Result<PathBuf, String> {
-        if let Some((_, resolved)) = self.last_parent.as_ref().filter(|(named, _)| named == parent) {
+        if let Some((_, resolved)) = self.last_parent.as_ref().filter(|(unresolved, _)| unresolved == parent)
+        {
             return Ok(resolved.clone());
         }
         let resolved = self.resolve(parent).ok_or("is below a loop of links")?;
@@ -133,7 +134,7 @@ impl Tree {
         for part in &resolved {
             path.push(part);
             match self.entries.get_mut(key(&path)) {
-                Some((Entry { kind: Kind::Directory, .. }, changed)) => *changed = layer,
+                Some((Entry { kind: Kind::Directory, .. }, last_layer)) => *last_layer = layer,
                 Some(_) => return Err(format!("is below {path:?}, which is not a directory")),
                 None => self.insert(layer, &path, IMPLIED_DIRECTORY)?,
             }
@@ -143,16 +144,16 @@ impl Tree {
     }
 
     fn insert(&mut self, layer: usize, path: &Path, entry: Entry) -> Result<(), String> {
-        if MAX_PATH_BYTES < key(path).len()
-            || MAX_DEPTH < path.iter().count()
-            || MAX_NAME_BYTES < path.file_name().unwrap_or_default().len()
+        if key(path).len() > MAX_PATH_BYTES
+            || path.iter().count() > MAX_DEPTH
+            || path.file_name().unwrap_or_default().len() > MAX_NAME_BYTES
         {
             return Err(format!("a path is too long, or more than {MAX_DEPTH} levels deep"));
         }
         let target = if let Kind::Link(target) = &entry.kind { key(target).len() } else { 0 };
         self.name_bytes += key(path).len() + target;
         self.count += 1;
-        if MAX_ENTRIES < self.count || MAX_TOTAL_NAME_BYTES < self.name_bytes {
+        if self.count > MAX_ENTRIES || self.name_bytes > MAX_TOTAL_NAME_BYTES {
             return Err(format!(
                 "the image has more than {MAX_ENTRIES} files and directories, or {} MiB of names",
                 MAX_TOTAL_NAME_BYTES >> 20
@@ -169,24 +170,25 @@ impl Tree {
     /// Removes an entry and its contents. A whiteout hides only what the layers before `layer` have added.
     fn remove(&mut self, path: &Path, layer: usize) {
         self.clear(path, layer);
-        if self.entries.get(key(path)).is_some_and(|(_, changed)| *changed < layer) {
+        if self.entries.get(key(path)).is_some_and(|(_, last_layer)| *last_layer < layer) {
             self.entries.remove(key(path));
         }
     }
 
     fn clear(&mut self, folder: &Path, layer: usize) {
-        if matches!(self.entry(folder), Some(Found::Directory)) && self.cleared.insert(folder.to_owned()) {
+        if matches!(self.entry(folder), Some(EntryKind::Directory)) && self.cleared.insert(folder.to_owned())
+        {
             self.remove_below(folder, layer);
         }
     }
 
     fn remove_below(&mut self, folder: &Path, layer: usize) {
-        // `0` is the byte after `/`.
+        // `0` is the byte after `/`, so the range from `NAME/` to `NAME0` holds exactly the paths below the folder.
         let below = match key(folder) {
             b"" => (Bound::Unbounded, Bound::Unbounded),
             name => (Bound::Included([name, b"/"].concat()), Bound::Excluded([name, b"0"].concat())),
         };
-        self.entries.extract_if(below, |_, (_, changed)| *changed < layer).for_each(drop);
+        self.entries.extract_if(below, |_, (_, last_layer)| *last_layer < layer).for_each(drop);
     }
 
     fn get(&self, resolved: &Path) -> Option<&Entry> {
@@ -199,13 +201,13 @@ fn key(path: &Path) -> &[u8] {
 }
 
 impl Files for Tree {
-    fn entry(&self, resolved: &Path) -> Option<Found> {
+    fn entry(&self, resolved: &Path) -> Option<EntryKind> {
         let entry = if key(resolved).is_empty() { &IMPLIED_DIRECTORY } else { self.get(resolved)? };
         Some(match &entry.kind {
-            Kind::Directory => Found::Directory,
-            Kind::File(_) => Found::File { is_executable: entry.metadata.mode & 0o111 != 0 },
-            Kind::Link(target) => Found::Link(target.clone()),
-            Kind::Fifo | Kind::Device => Found::Other,
+            Kind::Directory => EntryKind::Directory,
+            Kind::File(_) => EntryKind::File { is_executable: entry.metadata.mode & 0o111 != 0 },
+            Kind::Link(target) => EntryKind::Link(target.clone()),
+            Kind::Fifo | Kind::Device => EntryKind::Other,
         })
     }
 

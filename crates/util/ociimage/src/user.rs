@@ -19,24 +19,28 @@ pub struct User {
 
 impl User {
     /// Resolves a Dockerfile's `USER`, by the rules of the OCI image specification.
-    pub fn find(named: &str, files: &impl Files) -> Result<Self, Error> {
-        let (user, group) = named.split_once(':').unwrap_or((named, ""));
+    pub fn find(spec: &str, files: &impl Files) -> Result<Self, Error> {
+        let (user, group) = spec.split_once(':').unwrap_or((spec, ""));
         let user = if user.is_empty() { "0" } else { user };
-        let (passwd, groups) = (read(files, "/etc/passwd")?, read(files, "/etc/group")?);
+        let passwd = read(files, "/etc/passwd")?;
+        let groups = read(files, "/etc/group")?;
         let (uid, account) = find_id(&passwd, user, "/etc/passwd")?;
-        let mut found = Self { uid, gid: 0, groups: Vec::new() };
+        let mut ids = Self { uid, gid: 0, groups: Vec::new() };
         if !group.is_empty() {
-            found.gid = find_id(&groups, group, "/etc/group")?.0;
+            ids.gid = find_id(&groups, group, "/etc/group")?.0;
         } else if let Some([name, _, _, gid]) = account {
-            found.gid = gid.parse().unwrap_or_default();
-            let joined = records(&groups).filter(|[.., members]| members.split(',').any(|it| it == name));
-            found.groups =
-                joined.filter_map(|[_, _, gid, _]| gid.parse().ok()).filter(|gid| *gid <= MAX_ID).collect();
+            ids.gid = gid.parse().unwrap_or_default();
+            let memberships =
+                records(&groups).filter(|[.., members]| members.split(',').any(|it| it == name));
+            ids.groups = memberships
+                .filter_map(|[_, _, gid, _]| gid.parse().ok())
+                .filter(|gid| *gid <= MAX_ID)
+                .collect();
         }
-        if MAX_ID < found.uid.max(found.gid) {
-            return invalid(format!("its USER {named:?} has an id above {MAX_ID}; use a lower one"));
+        if ids.uid.max(ids.gid) > MAX_ID {
+            return invalid(format!("its USER {spec:?} has an id above {MAX_ID}; use a lower one"));
         }
-        Ok(found)
+        Ok(ids)
     }
 }
 
@@ -53,7 +57,7 @@ fn records(text: &str) -> impl Iterator<Item = [&str; 4]> {
     })
 }
 
-/// A number needs no record.
+/// Looks up a name or a numeric id. A numeric id is valid even if the file has no record for it.
 fn find_id<'a>(text: &'a str, wanted: &str, file: &str) -> Result<(u32, Option<[&'a str; 4]>), Error> {
     let number = wanted.parse::<u32>().ok();
     let record =

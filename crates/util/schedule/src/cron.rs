@@ -1,7 +1,7 @@
 //! Computes the due times of a job's cron schedule.
 //!
-//! A local time that a clock change skips is due right after the gap, and a repeated one is due only the first time.
-//! A schedule for every hour follows real time instead.
+//! If a daylight saving change skips a scheduled local time, the job is due right after the gap. If it repeats one, the
+//! job is due only the first time. A schedule that matches every hour follows elapsed time instead.
 
 #[cfg(test)]
 mod tests;
@@ -54,7 +54,8 @@ pub fn check_cron(text: &str) -> Result<(), CronError> {
     cron?.find_next_occurrence(&start, true).map(drop).map_err(|_| CronError::Never)
 }
 
-/// Croner treats an oversized step as once per range, and gives no advice for a backward range.
+/// Rejects oversized steps and backward ranges. The `croner` crate would silently match only the first value for the
+/// former, and gives no advice for the latter.
 fn check_ranges(text: &str) -> Result<(), CronError> {
     for (items, (field, first, last)) in text.split_whitespace().zip(FIELDS) {
         let max = last - first + 1;
@@ -98,7 +99,8 @@ pub fn due_times(schedule: &Schedule, now: WallTime) -> Result<DueTimes, CronErr
     Ok(DueTimes { latest: latest.and_then(wall_time), next: next.and_then(wall_time) })
 }
 
-/// Searches in local time, because croner drops a skipped time if its gap ends on another day.
+/// The latest and next due times of a schedule with fixed hours. Searches in local time, because in zoned time `croner`
+/// misses a time that daylight saving skips, if the gap ends on another day.
 fn fixed_times(cron: &Cron, now: &ZonedDateTime) -> (Option<Timestamp>, Option<Timestamp>) {
     let instant = |local| first_instant(local, now.time_zone());
     let mut latest = cron.find_previous_occurrence(&now.datetime(), true).ok().and_then(instant);

@@ -18,7 +18,7 @@ use jiff::{SignedDuration, Timestamp, civil::Date, tz::TimeZone};
 use model::{planner::WindowReading, policy::Window, time::WallTime};
 
 pub use cron::{CronError, check_cron, check_zone, due_times};
-pub use parse::{EVERY_WEEKS, Invalid};
+pub use parse::{EVERY_WEEKS, InvalidKey};
 pub use week::{are_disjoint, warnings, weekly_hours};
 
 const DAY_MINUTES: i64 = 24 * 60;
@@ -29,14 +29,14 @@ const CLOSING_HORIZON_DAYS: i64 = 31;
 
 /// Checks a window's syntax and zone. Only [`read`] can tell whether it will open again.
 #[must_use]
-pub fn problems(window: &Window) -> Vec<Invalid> {
+pub fn problems(window: &Window) -> Vec<InvalidKey> {
     parse::schedule(window).err().unwrap_or_default()
 }
 
 /// The state of a window at `now`. A window that is invalid or never opens is reported as unreadable.
 #[must_use]
 pub fn read(window: &Window, now: WallTime) -> WindowReading {
-    let joined = |all: Vec<Invalid>| all.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
+    let joined = |all: Vec<InvalidKey>| all.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
     let reading = parse::schedule(window).map_err(joined).and_then(|schedule| schedule.read(now));
     reading.unwrap_or_else(|reason| WindowReading::Unreadable { reason })
 }
@@ -74,7 +74,8 @@ impl Schedule {
                 "the window never opens in the next {OPENING_HORIZON_YEARS} years; correct `open`, `closed` or `starting`"
             ));
         };
-        let (local, zone) = (self.zone.to_datetime(opening), self.zone_name());
+        let local = self.zone.to_datetime(opening);
+        let zone = self.zone_name();
         let opens_at = format!("{} {zone}", local.strftime("%a %Y-%m-%d %H:%M"));
         Ok(WindowReading::Closed { opens_in: time_until(opening), opens_at })
     }

@@ -23,7 +23,7 @@ const ALWAYS: Period = Period { days: [true; 7], start_minute: 0, end_minute: DA
 /// An invalid key of a window.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{key}: {text}")]
-pub struct Invalid {
+pub struct InvalidKey {
     /// The key, such as `zone`.
     pub key: &'static str,
     /// The error message, with a suggested fix.
@@ -31,19 +31,24 @@ pub struct Invalid {
 }
 
 #[derive(Default)]
-struct Problems(Vec<Invalid>);
+struct Problems(Vec<InvalidKey>);
 
 impl Problems {
     fn add(&mut self, key: &'static str, text: impl Into<String>) {
-        self.0.push(Invalid { key, text: text.into() });
+        self.0.push(InvalidKey { key, text: text.into() });
     }
 
-    fn parse<T>(&mut self, key: &'static str, text: &str, with: fn(&str) -> Result<T, String>) -> Option<T> {
-        with(text.trim()).map_err(|problem| self.add(key, problem)).ok()
+    fn parse<T>(
+        &mut self,
+        key: &'static str,
+        text: &str,
+        parser: fn(&str) -> Result<T, String>,
+    ) -> Option<T> {
+        parser(text.trim()).map_err(|problem| self.add(key, problem)).ok()
     }
 }
 
-pub(crate) fn schedule(window: &Window) -> Result<Schedule, Vec<Invalid>> {
+pub(crate) fn schedule(window: &Window) -> Result<Schedule, Vec<InvalidKey>> {
     let mut problems = Problems::default();
     for (key, list, limit) in [("open", &window.open, OPEN_LIMIT), ("closed", &window.closed, CLOSED_LIMIT)] {
         if limit < list.len() {
@@ -60,7 +65,7 @@ pub(crate) fn schedule(window: &Window) -> Result<Schedule, Vec<Invalid>> {
     };
     if !EVERY_WEEKS.contains(&schedule.every_weeks) {
         problems.add("every_weeks", format!("must be {} to {}", EVERY_WEEKS.start(), EVERY_WEEKS.end()));
-    } else if 1 < schedule.every_weeks && window.starting.is_none() {
+    } else if schedule.every_weeks > 1 && window.starting.is_none() {
         problems.add("starting", "is required with every_weeks; set it to the first day of an open week");
     } else if window.open.is_empty() && window.closed.is_empty() && window.starting.is_none() {
         problems.add("open", "is missing, so the window never closes; set `open` or `closed`");
@@ -88,7 +93,8 @@ fn days(list: &str) -> Result<[bool; 7], String> {
     let mut days = [false; 7];
     for range in list.split(',') {
         let (first, last) = range.split_once('-').unwrap_or((range, range));
-        let (first, last) = (day(first.trim())?, day(last.trim())?);
+        let first = day(first.trim())?;
+        let last = day(last.trim())?;
         for offset in 0..=(last + 7 - first) % 7 {
             days[(first + offset) % 7] = true;
         }

@@ -19,20 +19,21 @@ fn every(weeks: u32, starting: &str, window: Window) -> Window {
     Window { every_weeks: Some(weeks), starting: Some(starting.into()), ..window }
 }
 
-fn wall(time: &str) -> WallTime {
+fn wall_time(time: &str) -> WallTime {
     WallTime(time.parse::<Timestamp>().unwrap().as_millisecond().unsigned_abs())
 }
 
 #[track_caller]
 fn assert_reading(window: &Window, now: &str, expected: &str) {
-    let shown = |duration: std::time::Duration| format!("{:#}", SignedDuration::try_from(duration).unwrap());
-    let found = match read(window, wall(now)) {
+    let display =
+        |duration: std::time::Duration| format!("{:#}", SignedDuration::try_from(duration).unwrap());
+    let actual = match read(window, wall_time(now)) {
         WindowReading::Open { closes_in: None } => "open".to_owned(),
-        WindowReading::Open { closes_in: Some(rest) } => format!("open for {}", shown(rest)),
-        WindowReading::Closed { opens_in, opens_at } => format!("{} until {opens_at}", shown(opens_in)),
+        WindowReading::Open { closes_in: Some(rest) } => format!("open for {}", display(rest)),
+        WindowReading::Closed { opens_in, opens_at } => format!("{} until {opens_at}", display(opens_in)),
         WindowReading::Unreadable { reason } => reason,
     };
-    assert_eq!(found, expected);
+    assert_eq!(actual, expected);
 }
 
 #[test]
@@ -123,10 +124,10 @@ fn window_that_never_opens_is_unreadable() {
 #[test]
 fn invalid_keys_are_reported_with_their_cause() {
     let assert_invalid = |window: Window, key, cause| {
-        let found = problems(&window);
+        let actual = problems(&window);
         assert!(
-            matches!(&found[..], [it] if it.key == key && it.text.contains(cause)),
-            "{window:?}: {found:?}"
+            matches!(&actual[..], [it] if it.key == key && it.text.contains(cause)),
+            "{window:?}: {actual:?}"
         );
     };
     for zone in ["Europe/Berlim", "CEST", "+01:00", "", "localtime", "Etc/Unknown", "Europe"] {
@@ -185,8 +186,8 @@ fn likely_mistakes_get_a_warning_with_the_correction() {
         ("Mon 17:00-09:00", "Did you mean 09:00-17:00?"),
         ("Sun-Sat", "never closes"),
     ] {
-        let found = warnings(&window(open, BERLIN));
-        assert!(matches!(&found[..], [it] if it.contains(expected)), "{open}: {found:?}");
+        let actual = warnings(&window(open, BERLIN));
+        assert!(matches!(&actual[..], [it] if it.contains(expected)), "{open}: {actual:?}");
     }
     for open in ["22:00-06:00", "Mon 08:00-00:00", "Sat,Sun;Mon-Sun 20:00-08:00", "17:00-24:00;00:00-09:00"] {
         assert_eq!(warnings(&window(open, BERLIN)), [""; 0], "{open}");

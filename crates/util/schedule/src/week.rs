@@ -46,25 +46,25 @@ pub fn weekly_hours(window: &Window) -> Option<String> {
 pub fn warnings(window: &Window) -> Vec<String> {
     let Ok(schedule) = parse::schedule(window) else { return Vec::new() };
     let entries = || window.open.iter().map(|text| text.trim());
-    let mut found: Vec<String> =
-        entries().zip(&schedule.open).filter_map(|(text, period)| long_night(text, period)).collect();
+    let mut messages: Vec<String> =
+        entries().zip(&schedule.open).filter_map(|(text, period)| overnight_warning(text, period)).collect();
     let has_days = |text: &&str| !text.starts_with(|c: char| c.is_ascii_digit());
     if let Some((days, hours)) = entries().find(has_days).zip(entries().find(|text| !has_days(text))) {
         let whole_days = entries().find(|text| !text.contains(':'));
         let whole_days = whole_days.map(|text| format!(", and {text:?} is open all day")).unwrap_or_default();
         let days = days.split(|c: char| c.is_ascii_digit()).next().unwrap_or(days).trim();
-        found.push(format!(
+        messages.push(format!(
             "{hours:?} applies to every day of the week{whole_days}. Write days and hours in one entry: \
              \"{days} {hours}\", or \"Mon-Sun {hours}\" for every day"
         ));
     }
     let is_always_open = open_minutes(&schedule.week()) == 7 * DAY_MINUTES;
     if is_always_open && schedule.closed.is_empty() && schedule.starting.is_none() {
-        found.push(
+        messages.push(
             "the window never closes, because `open` covers the whole week; shorten or remove it".into(),
         );
     }
-    found
+    messages
 }
 
 /// Whether two windows of one zone have no hour of the week in common.
@@ -77,30 +77,32 @@ pub fn are_disjoint(one: &Window, other: &Window) -> bool {
     one.zone_name() == other.zone_name() && !one.week().iter().zip(&other.week()).any(overlap)
 }
 
-/// A period of more than 12 hours across midnight usually has a 12-hour time, or its ends in the wrong order.
-fn long_night(text: &str, period: &Period) -> Option<String> {
-    let (start, end) = (period.start_minute, period.end_minute - DAY_MINUTES);
+/// Warns of a period that crosses midnight and lasts more than 12 hours. Usually its end was written for a 12-hour
+/// clock, as in 09:00-05:00, or its start and end are swapped.
+fn overnight_warning(text: &str, period: &Period) -> Option<String> {
+    let start = period.start_minute;
+    let end = period.end_minute - DAY_MINUTES;
     let length = period.end_minute - start;
     if end <= 0 || length <= HALF_DAY_MINUTES {
         return None;
     }
     let is_afternoon = end < HALF_DAY_MINUTES && start < HALF_DAY_MINUTES + 60;
-    let meant = if is_afternoon { start..end + HALF_DAY_MINUTES } else { end..start };
+    let suggested = if is_afternoon { start..end + HALF_DAY_MINUTES } else { end..start };
     Some(format!(
         "{text:?} is open for {}, until {} on the next day. Did you mean {}? To keep it, split it at midnight \
          into two entries, the second for the following days",
         length_text(length),
         time_text(end),
-        range_text(&meant)
+        range_text(&suggested)
     ))
 }
 
 impl Schedule {
     fn week(&self) -> Week {
         std::array::from_fn(|day| {
-            let beginning = |day: usize| self.open.iter().filter(move |period| period.days[day]);
-            let today = beginning(day).map(|it| it.start_minute..it.end_minute.min(DAY_MINUTES));
-            let overnight = beginning((day + 6) % 7).map(|it| 0..it.end_minute - DAY_MINUTES);
+            let starting_on = |day: usize| self.open.iter().filter(move |period| period.days[day]);
+            let today = starting_on(day).map(|it| it.start_minute..it.end_minute.min(DAY_MINUTES));
+            let overnight = starting_on((day + 6) % 7).map(|it| 0..it.end_minute - DAY_MINUTES);
             merged(today.chain(overnight).filter(|range| !range.is_empty()).collect())
         })
     }

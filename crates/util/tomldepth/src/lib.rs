@@ -23,8 +23,8 @@ pub struct Error {
 
 /// Fails if parsing the document could nest too deeply.
 ///
-/// The parser's error recovery escapes its own limits, so this also fails at the first syntax error, unless the
-/// document has too few brackets and dots to be deep.
+/// While `toml` recovers from a syntax error, it can exceed its own depth limits. So a syntax error fails this check
+/// too, unless the document has too few brackets and dots to be deep.
 pub fn check(text: &str) -> Result<(), Error> {
     let tokens = Source::new(text).lex().into_vec();
     if upper_bound(&tokens) <= MAX_DEPTH {
@@ -73,7 +73,7 @@ struct Depth<'a> {
 impl Depth<'_> {
     fn set_value_depth(&mut self, depth: usize, span: Span, errors: &mut dyn ErrorSink) {
         self.value = depth;
-        if MAX_DEPTH < depth {
+        if depth > MAX_DEPTH {
             let problem = format!("keys and values are nested more than {MAX_DEPTH} levels deep");
             errors.report_error(ParseError::new(problem).with_unexpected(span));
         }

@@ -11,7 +11,7 @@ pub type Modes = BTreeMap<String, u32>;
 
 const DISABLED: u8 = 255;
 /// This system's `_POSIX_VDISABLE`.
-const DISABLED_HERE: u8 = if cfg!(target_os = "linux") { 0 } else { 255 };
+const POSIX_VDISABLE: u8 = if cfg!(target_os = "linux") { 0 } else { 255 };
 
 const CHARACTERS: [(&str, Code); 14] = [
     ("VINTR", Code::VINTR),
@@ -40,7 +40,7 @@ pub fn read(terminal: &Termios) -> Modes {
     let mut modes = Modes::new();
     for (name, code) in CHARACTERS {
         let byte = terminal.special_codes[code];
-        modes.insert(name.to_owned(), if byte == DISABLED_HERE { DISABLED } else { byte }.into());
+        modes.insert(name.to_owned(), if byte == POSIX_VDISABLE { DISABLED } else { byte }.into());
     }
     macro_rules! read_flags {
         ($names:ident, $flags:ident, $field:ident) => {
@@ -59,7 +59,7 @@ pub fn read(terminal: &Termios) -> Modes {
 pub fn apply(modes: &Modes, terminal: &mut Termios) {
     for (name, code) in CHARACTERS {
         if let Some(byte) = modes.get(name).and_then(|value| u8::try_from(*value).ok()) {
-            terminal.special_codes[code] = if byte == DISABLED { DISABLED_HERE } else { byte };
+            terminal.special_codes[code] = if byte == DISABLED { POSIX_VDISABLE } else { byte };
         }
     }
     macro_rules! apply_flags {
@@ -93,7 +93,7 @@ mod tests {
         apply(&modes, &mut terminal);
         apply(&[("VERASE".into(), 300), ("EXTPROC".into(), 1)].into(), &mut terminal);
         assert_eq!(read(&terminal), modes);
-        assert_eq!(terminal.special_codes[Code::VINTR], DISABLED_HERE);
+        assert_eq!(terminal.special_codes[Code::VINTR], POSIX_VDISABLE);
         assert!(!terminal.local_modes.contains(LocalModes::EXTPROC));
     }
 }

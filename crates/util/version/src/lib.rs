@@ -15,7 +15,7 @@ use proc_macro::TokenStream;
 const COMMIT_VARIABLE: &str = "DEPLOYINATOR_COMMIT";
 const COMMIT_DIGITS: usize = 7;
 /// A file that identifies this repository, so that sources vendored into another one do not report that one's commit.
-const LANDMARK: &str = "crates/util/version/Cargo.toml";
+const REPO_MARKER: &str = "crates/util/version/Cargo.toml";
 
 /// Expands to `"0.3.0 (1a2b3c4)"`, or to `"0.3.0"` if the commit is unknown.
 #[proc_macro]
@@ -42,11 +42,11 @@ fn text(version: &str, commit: Option<&str>) -> String {
 
 /// Returns the checked-out commit, and the git files to watch for a change of commit.
 fn head(folder: &Path) -> Option<(String, Vec<String>)> {
-    let git = |words: &[&str]| {
-        let output = Command::new("git").arg("rev-parse").args(words).current_dir(folder).output().ok()?;
+    let git = |args: &[&str]| {
+        let output = Command::new("git").arg("rev-parse").args(args).current_dir(folder).output().ok()?;
         Some(String::from_utf8(output.stdout).ok().filter(|_| output.status.success())?.trim_end().to_owned())
     };
-    if !Path::new(&git(&["--show-toplevel"])?).join(LANDMARK).is_file() {
+    if !Path::new(&git(&["--show-toplevel"])?).join(REPO_MARKER).is_file() {
         return None;
     }
     // A packed branch has no ref file until its next commit, so HEAD's reflog is watched too.
@@ -87,7 +87,7 @@ mod tests {
         git(dir.path(), "commit --allow-empty -m one");
         assert_eq!(head(&folder), None, "the repository is another project's");
 
-        fs::write(dir.path().join(LANDMARK), "").unwrap();
+        fs::write(dir.path().join(REPO_MARKER), "").unwrap();
         git(dir.path(), "pack-refs --all");
         let (first, files) = head(&folder).unwrap();
         let contents = || files.iter().map(|file| fs::read(file).unwrap()).collect::<Vec<_>>();

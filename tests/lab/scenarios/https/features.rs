@@ -7,7 +7,7 @@ use tests::poll_until;
 
 use super::{SITE, install_recent_caddy};
 use crate::{
-    https::{ACME, DOMAIN, Internet, ROOT_CERTIFICATE, release},
+    https::{ACME, DOMAIN, Internet, ROOT_CERTIFICATE, write_site_release},
     net,
     system::assert_contains,
     workstation::{Workstation, run_scenario},
@@ -31,19 +31,22 @@ class Handler(http.server.BaseHTTPRequestHandler):
             self.rfile.read(1)
 http.server.ThreadingHTTPServer(("", int(os.environ["PORT"])), Handler).serve_forever()
 "#;
-const FORGED: &str = "-H X-Forwarded-For:192.0.2.1,192.0.2.2 -H CF-Connecting-IP:192.0.2.2";
+const FORGED_HEADERS: &str = "-H X-Forwarded-For:192.0.2.1,192.0.2.2 -H CF-Connecting-IP:192.0.2.2";
 const LOGS: &str = "/var/log/caddy/deployinator-web";
-const RELOADS: &str = "journalctl --sync; journalctl -u caddy | grep -c '\"uri\":\"/load\"'";
+const COUNT_RELOADS: &str = "journalctl --sync; journalctl -u caddy | grep -c '\"uri\":\"/load\"'";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn site_features_work_with_debians_caddy() -> Result<()> {
     run_scenario(1, async |user: &mut Workstation| {
         let _internet = Internet::start(user, 0).await?;
-        check_features(user).await?;
-        caddy_restarts(user).await?;
+        assert_features_work(user).await?;
+        assert_caddy_restarts(user).await?;
         fs::write(user.home.join("scale.toml"), "service.web.instances = 2")?;
         for command in ["setup --compress", "hosts configure scale.toml", "remove web --reason test"] {
-            assert_contains(&user.over_ssh(&format!("{command} --dry-run"), 0).await?, &["invalid frame"])?;
+            assert_contains(
+                &user.cli_over_ssh(&format!("{command} --dry-run"), 0).await?,
+                &["invalid frame"],
+            )?;
         }
         let second =
             user.setup("h1 --service blog --port 9000 --domain blog.example.com --dry-run", 0).await?;
@@ -56,21 +59,22 @@ async fn site_features_work_with_debians_caddy() -> Result<()> {
 async fn site_features_work_with_a_current_caddy() -> Result<()> {
     run_scenario(1, async |user: &mut Workstation| {
         let _internet = Internet::start(user, 0).await?;
-        // Only the unit has this variable, so the check needs the environment of the running Caddy.
-        let own = "http://blog.example.com {\n\tredir {$INVOCATION_ID}\n}\n";
-        install_recent_caddy(user, 0, own)?;
-        check_features(user).await?;
+        // `INVOCATION_ID` is set only inside Caddy's systemd unit, so `setup` can validate this Caddyfile only with the
+        // environment of the running Caddy.
+        let user_caddyfile = "http://blog.example.com {\n\tredir {$INVOCATION_ID}\n}\n";
+        install_recent_caddy(user, 0, user_caddyfile)?;
+        assert_features_work(user).await?;
         ensure!(!user.setup("--access-log", 0).await?.contains("invalid frame"));
 
         let needs_our_file = "http://other.example.com {\nimport /etc/caddy/deployinator/web.directives\n}";
         user.setup("--directives good.caddy", 0).await?;
         user.shell(0, &format!("cd /etc/caddy; cp Caddyfile saved; echo '{needs_our_file}' >> Caddyfile"))?;
         assert_contains(
-            &user.over_ssh("hosts uninstall --all --yes", 1).await?,
+            &user.cli_over_ssh("hosts uninstall --all --yes", 1).await?,
             &["Caddy rejects", "old Caddy configuration"],
         )?;
         user.shell(0, &format!("test -d {LOGS} && mv /etc/caddy/saved /etc/caddy/Caddyfile"))?;
-        user.over_ssh("hosts uninstall --all --yes", 0).await?;
+        user.cli_over_ssh("hosts uninstall --all --yes", 0).await?;
         user.shell(0, &format!("test ! -e {LOGS} && test ! -e /etc/caddy/deployinator")).map(drop)
     })
     .await
@@ -86,7 +90,7 @@ fn curl(user: &Workstation, arguments: &str) -> Result<String> {
     net::run(&["sh", "-c", &command])
 }
 
-async fn check_features(user: &Workstation) -> Result<()> {
+async fn assert_features_work(user: &Workstation) -> Result<()> {
     fs::write(user.home.join("good.caddy"), "header X-Own kept\nerror /private 403\n")?;
     let site = format!("h1 --service web --port 8080 --domain {DOMAIN},www.{DOMAIN} {ACME} --install");
     user.setup(
@@ -94,7 +98,7 @@ async fn check_features(user: &Workstation) -> Result<()> {
         0,
     )
     .await?;
-    release(user, "one", None)?;
+    write_site_release(user, "one", None)?;
     fs::write(user.home.join("one/bin/serve"), SERVE)?;
     user.cli("push ./one --wait", 0).await?;
 
@@ -103,7 +107,7 @@ async fn check_features(user: &Workstation) -> Result<()> {
         &[" 308", &format!("location: {SITE}a?b")],
     )?;
     assert_contains(&curl(user, &format!("{SITE}private"))?, &[" 403"])?;
-    let forged = || curl(user, &format!("{FORGED} {SITE}"));
+    let forged = || curl(user, &format!("{FORGED_HEADERS} {SITE}"));
     assert_contains(
         &forged()?,
         &[&format!("<{} None>", net::LAB_ADDRESS), "content-encoding", "x-own: kept"],
@@ -113,23 +117,23 @@ async fn check_features(user: &Workstation) -> Result<()> {
             async || curl(user, &format!("-m 2 {SITE}text/{kind}")).ok().filter(|it| it.contains("None>"));
         poll_until("an open stream delivers its first line", first_line).await?;
     }
-    log_has_no_credentials(user).await?;
-    bad_directives_change_nothing(user, &site).await?;
+    assert_log_has_no_credentials(user).await?;
+    assert_bad_directives_refused(user, &site).await?;
 
     user.setup(&format!("--trusted-proxy {}", net::LAB_ADDRESS), 0).await?;
     assert_contains(&forged()?, &["<192.0.2.2 192.0.2.2>", "x-own: kept"])?;
 
     user.setup("--disable redirect,compress,access-log,trusted-proxy,directives", 0).await?;
-    let plain = curl(user, &format!("{FORGED} https://www.{DOMAIN}/"))?;
+    let plain = curl(user, &format!("{FORGED_HEADERS} https://www.{DOMAIN}/"))?;
     assert_contains(&plain, &[&format!("<{} ", net::LAB_ADDRESS)])?;
     ensure!(!plain.contains("x-own") && !plain.contains("content-encoding"), "{plain}");
     user.shell(0, &format!("test ! -e {LOGS}"))?;
-    assert_contains(&user.over_ssh("hosts requests", 5).await?, &["--service web --access-log"])
+    assert_contains(&user.cli_over_ssh("hosts requests", 5).await?, &["--service web --access-log"])
 }
 
-async fn log_has_no_credentials(user: &Workstation) -> Result<()> {
+async fn assert_log_has_no_credentials(user: &Workstation) -> Result<()> {
     curl(user, &format!("-H X-Key:SECRET {SITE}fail-first {SITE}fail?token=SECRET {SITE}fine"))?;
-    let output = user.over_ssh("hosts requests -n 1", 0).await?;
+    let output = user.cli_over_ssh("hosts requests -n 1", 0).await?;
     assert_contains(&output, &[&format!("h1 500 GET {DOMAIN}/fail ")])?;
     ensure!(!output.contains("/fine") && !output.contains("/fail-first"), "{output}");
     ensure!(!user.shell(0, &format!("cat {LOGS}/*"))?.contains("SECRET"));
@@ -137,29 +141,29 @@ async fn log_has_no_credentials(user: &Workstation) -> Result<()> {
     Ok(())
 }
 
-async fn bad_directives_change_nothing(user: &Workstation, site: &str) -> Result<()> {
-    let reloads = user.shell(0, RELOADS)?;
+async fn assert_bad_directives_refused(user: &Workstation, site: &str) -> Result<()> {
+    let reloads = user.shell(0, COUNT_RELOADS)?;
     fs::write(user.home.join("bad.caddy"), "heder X-Own lost\n")?;
     assert_contains(
         &user.setup("--directives bad.caddy", 1).await?,
         &["web.directives:1", "heder", "--directives FILE"],
     )?;
     ensure!(!user.setup(site, 0).await?.contains("invalid frame"));
-    ensure!(user.shell(0, RELOADS)? == reloads, "Caddy was reloaded");
+    ensure!(user.shell(0, COUNT_RELOADS)? == reloads, "Caddy was reloaded");
 
-    // The host lacks this address, which only the reload itself finds.
+    // The host does not have this address. Validation cannot detect that, so the reload fails.
     fs::write(user.home.join("bad.caddy"), "bind 192.0.2.1\n")?;
     assert_contains(&user.setup("--directives bad.caddy", 1).await?, &["Caddy rejects", "192.0.2.1"])?;
     ensure!(user.shell(0, "systemctl is-active caddy")? == "active\n");
     assert_contains(&curl(user, SITE)?, &["x-own: kept"])
 }
 
-async fn caddy_restarts(user: &Workstation) -> Result<()> {
+async fn assert_caddy_restarts(user: &Workstation) -> Result<()> {
     let remove_restart = "sed -i /^Restart/d /etc/systemd/system/caddy.service.d/*; systemctl daemon-reload";
     user.shell(0, remove_restart)?;
-    let reloads = user.shell(0, RELOADS)?;
+    let reloads = user.shell(0, COUNT_RELOADS)?;
     user.setup("h1", 0).await?;
-    ensure!(user.shell(0, RELOADS)? == reloads, "Caddy was reloaded");
+    ensure!(user.shell(0, COUNT_RELOADS)? == reloads, "Caddy was reloaded");
     user.shell(0, "kill -KILL $(systemctl show -p MainPID --value caddy)")?;
     poll_until("the site is back", async || curl(user, SITE).ok().filter(|it| it.contains("None>")))
         .await

@@ -11,7 +11,7 @@ use tokio::{
 
 use super::{SITE, install_recent_caddy};
 use crate::{
-    https::{ACME, DOMAIN, Internet, point_to, point_to_addresses, release},
+    https::{ACME, DOMAIN, Internet, point_dns_to, point_dns_to_addresses, write_site_release},
     net::LAB_ADDRESS,
     system::assert_contains,
     workstation::{Workstation, run_scenario},
@@ -25,10 +25,10 @@ const CADDYFILE: &str = "{\n\trenew_interval 2s\n\tlog default {\n\t\texclude ht
 async fn site_outlives_one_of_two_front_hosts() -> Result<()> {
     run_scenario(3, async |user: &mut Workstation| {
         let internet = Internet::with_lifetime(user, 0, CERTIFICATE_LIFETIME).await?;
-        point_to_addresses(user, &[LAB_ADDRESS])?;
+        point_dns_to_addresses(user, &[LAB_ADDRESS])?;
         install_recent_caddy(user, 1, CADDYFILE)?;
         let install = "dpkg --install repository/*.deb; cp Caddyfile /etc/caddy/; systemctl restart caddy";
-        user.shell(0, &format!("cd '{}'; {install}", user.shared().display()))?;
+        user.shell(0, &format!("cd '{}'; {install}", user.shared_dir().display()))?;
 
         // Without the balancer, the domain's ports are closed.
         let command = format!("h1 h2 h3 --service web --port 8080 --domain {DOMAIN},www.{DOMAIN} --redirect www.{DOMAIN} {ACME} --front h1,h2");
@@ -40,30 +40,30 @@ async fn site_outlives_one_of_two_front_hosts() -> Result<()> {
         let _balancer = start_balancer(user).await?;
         assert_contains(&user.setup(&command, 0).await?, &["through Caddy on h1", "through Caddy on h2"])?;
         for name in ["one", "two"] {
-            release(user, name, None)?;
+            write_site_release(user, name, None)?;
         }
         user.cli("push ./one --wait", 0).await?;
         ensure!(internet.get(&format!("http://www.{DOMAIN}/"))? == "one 200");
         assert_contains(&user.setup("--no-front h1 --dry-run", 0).await?, &["sends them only to h2"])?;
 
         user.hosts[0].power_off();
-        let is_noticed = async || user.cli("hosts list", 0).await.ok().filter(|text| text.contains("unreachable"));
-        poll_until("h1 is unreachable", is_noticed).await?;
+        let is_unreachable = async || user.cli("hosts list", 0).await.ok().filter(|text| text.contains("unreachable"));
+        poll_until("h1 is unreachable", is_unreachable).await?;
         let old_serial = serial(user)?;
         let load = internet.start_load();
         user.cli("push ./two", 0).await?;
-        let advice = poll_until("status has advice", async || exclusion(&user.cli("status", 0).await.ok()?)).await?;
+        let advice = poll_until("status has advice", async || exclude_command(&user.cli("status", 0).await.ok()?)).await?;
         user.cli(&format!("{advice} --yes"), 0).await?;
         user.cli("watch", 0).await?;
         ensure!(internet.get(SITE)? == "two 200");
         poll_until("h2 renews", async || serial(user).ok().filter(|serial| *serial != old_serial)).await?;
-        load.check("a deploy and a renewal with a dead front host", 0)?;
+        load.assert_no_failures("a deploy and a renewal with a dead front host", 0)?;
         drop(load);
 
-        // The balancer does not know h3, so h2 must forward its challenges.
+        // The balancer does not route to h3, so h2 must forward the ACME challenges for h3's certificate.
         user.cli("hosts remove h1 --reason dead --yes", 0).await?;
         assert_contains(&user.setup("--front h3 --install", 0).await?, &["through Caddy on h3"])?;
-        point_to(user, &[2])?;
+        point_dns_to(user, &[2])?;
         user.setup("--no-front h2", 0).await?;
         user.shell(1, "test ! -e /etc/caddy/deployinator")?;
         ensure!(internet.get(SITE)? == "two 200");
@@ -73,7 +73,7 @@ async fn site_outlives_one_of_two_front_hosts() -> Result<()> {
 }
 
 /// The arguments of the `hosts exclude` command in this output.
-fn exclusion(output: &str) -> Option<String> {
+fn exclude_command(output: &str) -> Option<String> {
     let mut commands = output.split('`').filter_map(|part| part.strip_prefix("deployinator "));
     commands.find(|command| command.starts_with("hosts exclude h1")).map(str::to_owned)
 }
@@ -88,7 +88,7 @@ fn serial(user: &Workstation) -> Result<String> {
     user.shell(1, &format!("{connect} | openssl x509 -noout -serial"))
 }
 
-/// Port 80 prefers h1, so that h2 depends on forwarded challenges.
+/// Starts HAProxy in front of h1 and h2. Port 80 prefers h1, so h2 gets its ACME challenges only if h1 forwards them.
 async fn start_balancer(user: &Workstation) -> Result<Child> {
     let h1 = user.hosts[0].address;
     let h2 = user.hosts[1].address;

@@ -7,7 +7,7 @@ use tests::poll_until;
 
 use super::manifest;
 use crate::{
-    https::{ACME, DOMAIN, Internet, release},
+    https::{ACME, DOMAIN, Internet, write_site_release},
     system::assert_contains,
     workstation::{Workstation, run_scenario},
 };
@@ -46,7 +46,7 @@ async fn plain_reboot_fails_no_request() -> Result<()> {
         user.cli("secrets import prod.env --service web", 0).await?;
         // The second release runs on the blue-green port.
         for name in ["one", "two"] {
-            release(user, name, Some(&manifest(8080)))?;
+            write_site_release(user, name, Some(&manifest(8080)))?;
             user.cli(&format!("push ./{name} --wait"), 0).await?;
         }
         user.shell(1, "echo photo > /var/lib/deployinator/data/web/uploads/picture")?;
@@ -59,12 +59,12 @@ async fn plain_reboot_fails_no_request() -> Result<()> {
         let pid = poll_until("the old release has stopped", one_process).await?;
 
         let load = internet.start_load();
-        old_units_get_the_shutdown_step(user).await?;
+        assert_old_units_get_shutdown_step(user).await?;
         user.shell(1, "for verb in restart stop start; do systemctl $verb deployinatord; done")?;
         poll_until("the fleet is healthy", async || user.cli("status --check", 0).await.ok()).await?;
         ensure!(user.shell(1, SERVICE_PID)? == pid, "the service was restarted");
         reboot(user).await?;
-        load.check("a reboot with an upgraded unit", 0)?;
+        load.assert_no_failures("a reboot with an upgraded unit", 0)?;
 
         user.shell(
             1,
@@ -75,16 +75,16 @@ async fn plain_reboot_fails_no_request() -> Result<()> {
         reboot(user).await?;
         user.shell(0, "systemctl start deployinatord")?;
         poll_until("the fleet is healthy", async || user.cli("status --check", 0).await.ok()).await?;
-        load.check("a reboot without a majority", 0)
+        load.assert_no_failures("a reboot without a majority", 0)
     })
     .await
 }
 
-async fn old_units_get_the_shutdown_step(user: &Workstation) -> Result<()> {
-    // A missing program makes the host outdated.
+async fn assert_old_units_get_shutdown_step(user: &Workstation) -> Result<()> {
+    // `hosts upgrade` skips hosts that are up to date, so delete one of h2's programs first.
     for (prepare, command) in [("true", "setup h2"), ("rm /usr/local/bin/deployinator", "hosts upgrade")] {
         user.shell(1, &format!("{USE_OLD_UNIT}; {prepare}"))?;
-        user.over_ssh(command, 0).await?;
+        user.cli_over_ssh(command, 0).await?;
         assert_contains(
             &user.shell(1, "systemctl show -p ExecStopPost deployinatord")?,
             &["deployinatord shutdown"],
@@ -103,6 +103,6 @@ async fn reboot(user: &mut Workstation) -> Result<()> {
     let clients = user.shell(1, "cat /usr/local/clients; rm /usr/local/clients")?;
     ensure!(clients == "0\n", "the database stopped before the service");
     poll_until("h2 gets requests again", async || user.shell(0, &has_client).ok()).await?;
-    let found = user.shell(1, &format!("cd /proc/$({SERVICE_PID}); cat environ cwd/uploads/picture"))?;
-    assert_contains(&found, &["TOKEN=survives-a-reboot", "photo"])
+    let output = user.shell(1, &format!("cd /proc/$({SERVICE_PID}); cat environ cwd/uploads/picture"))?;
+    assert_contains(&output, &["TOKEN=survives-a-reboot", "photo"])
 }

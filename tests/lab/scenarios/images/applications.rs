@@ -7,7 +7,7 @@ use tests::{code_block, code_blocks, poll_until};
 
 use super::install_docker;
 use crate::{
-    https::{ACME, DOMAIN, Internet, release},
+    https::{ACME, DOMAIN, Internet, write_site_release},
     system::assert_contains,
     workstation::{Workstation, run_scenario},
 };
@@ -33,7 +33,7 @@ async fn second_application_is_added_and_removed_under_load() -> Result<()> {
         )
         .await?;
         user.cli("push ./first --wait", 0).await?;
-        let shop = user.shell(1, "pgrep -u web")?;
+        let shop_pids = user.shell(1, "pgrep -u web")?;
         let load = internet.start_load();
 
         user.run_script(code_block(PAGE, "Add a second application")?, 0).await?;
@@ -41,7 +41,7 @@ async fn second_application_is_added_and_removed_under_load() -> Result<()> {
             .await?;
         user.run_script(code_blocks(PAGE, "Add Redis on one host")[1], 0).await?;
         user.shell(0, "redis-cli set key cached-marker; redis-cli save")?;
-        load.check("adding the blog and Redis", 1)?;
+        load.assert_no_failures("adding the blog and Redis", 1)?;
 
         let remove =
             async |heading| user.run_script(&format!("{} --yes", code_block(PAGE, heading)?.trim()), 0).await;
@@ -72,23 +72,23 @@ async fn second_application_is_added_and_removed_under_load() -> Result<()> {
         remove("Delete its data").await?;
         ensure!(files_with(user, 0, "cached-marker")?.is_empty(), "the data is left");
         for host in 0..2 {
-            let left = user.shell(
+            let remaining = user.shell(
                 host,
                 "set +e; pgrep -af 'services/(blog|redis)|[r]edis-server'; getent passwd blog; true",
             )?;
-            ensure!(left.is_empty(), "{left}");
+            ensure!(remaining.is_empty(), "{remaining}");
         }
         let status = user.cli("status --check", 0).await?;
         ensure!(!status.contains("blog") && !status.contains("redis"), "{status}");
-        ensure!(user.shell(1, "pgrep -u web")? == shop, "the first application was restarted");
-        load.check("removing them", 2)
+        ensure!(user.shell(1, "pgrep -u web")? == shop_pids, "the first application was restarted");
+        load.assert_no_failures("removing them", 2)
     })
     .await
 }
 
 async fn write_projects(user: &Workstation) -> Result<()> {
-    release(user, "first", Some("version = 1\nname = 'shop'\n[service.web]\n"))?;
-    release(user, "blog", None)?;
+    write_site_release(user, "first", Some("version = 1\nname = 'shop'\n[service.web]\n"))?;
+    write_site_release(user, "blog", None)?;
     fs::write(user.home.join("blog/Procfile"), "# blog-marker\nweb: bin/serve\n")?;
     fs::write(user.home.join("blog.env"), "TOKEN=blog-marker\n")?;
     fs::write(user.home.join("redis.toml"), code_block(PAGE, "Add Redis on one host")?)?;

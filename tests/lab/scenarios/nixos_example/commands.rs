@@ -12,10 +12,10 @@ use demo::programs::Programs;
 use fakeaws::{AccessKey, NewKey, Settings};
 use tokio::{process::Command, task::JoinHandle, time::timeout};
 
-use super::{EXAMPLE, ROOT, terraform::Applied};
+use super::{EXAMPLE, ROOT, terraform::TerraformState};
 use crate::fleet::{ENGINEER, Lab};
 
-/// Longer than the workflow's and the smoke test's own limits, whose messages say more.
+/// Longer than the timeouts of the workflow and the smoke test, so that their more detailed errors are reported first.
 const TIMEOUT: Duration = Duration::from_secs(660);
 const SMOKE_TEST_DEADLINE_SECS: u64 = 600;
 
@@ -29,8 +29,8 @@ pub(super) fn install(lab: &Lab) -> Result<()> {
         lab.cache.url,
         lab.builder.secret_key_file().display()
     );
-    // Debian's version ignores AWS_ENDPOINT_URL.
-    let aws = format!("exec /usr/bin/aws --endpoint-url {}", lab.api());
+    // Debian's AWS CLI ignores AWS_ENDPOINT_URL.
+    let aws = format!("exec /usr/bin/aws --endpoint-url {}", lab.api_url());
     for (name, line) in [("deployinator-publish", publish), ("aws", aws)] {
         fs::write(bin.join(name), format!("#!/bin/sh\n{line} \"$@\"\n"))?;
         fs::set_permissions(bin.join(name), fs::Permissions::from_mode(0o755))?;
@@ -48,24 +48,24 @@ impl Engineer {
 
     /// Runs a shell command that must succeed, and returns its standard output.
     pub(super) async fn run(&self, lab: &Lab, line: &str) -> Result<String> {
-        succeed(self.0.command(lab, line), line).await
+        run_ok(self.0.command(lab, line), line).await
     }
 
     pub(super) fn start_smoke_test(
         &self,
         lab: &Lab,
-        applied: &Applied,
+        terraform: &TerraformState,
         good: &str,
         bad: &str,
     ) -> Result<JoinHandle<Result<String>>> {
         let outputs = lab.dir().join("outputs.json");
-        fs::write(&outputs, applied.outputs().to_string())?;
+        fs::write(&outputs, terraform.outputs().to_string())?;
         let line = format!(
             "{EXAMPLE}/smoke-test.sh --yes --deadline {SMOKE_TEST_DEADLINE_SECS} --outputs {} --nix-key {} --good {good} --bad {bad}",
             outputs.display(),
             lab.builder.secret_key_file().display()
         );
-        Ok(tokio::spawn(succeed(self.0.command(lab, &line), "the smoke test")))
+        Ok(tokio::spawn(run_ok(self.0.command(lab, &line), "the smoke test")))
     }
 }
 
@@ -90,22 +90,22 @@ impl Workflow {
         let job = tempfile::tempdir_in(lab.dir())?;
         symlink(path, job.path().join("result"))?;
         let publish =
-            value(self.step("Sign and copy to the cache")?, "run").context("the step has no `run`")?;
+            yaml_value(self.step("Sign and copy to the cache")?, "run").context("the step has no `run`")?;
         let mut command = self.account.command(lab, publish);
         command.current_dir(&job);
-        succeed(command, publish).await?;
+        run_ok(command, publish).await?;
 
         let published = Instant::now();
-        let script = value(&self.action, "run").context("the action has no `run`")?;
+        let script = yaml_value(&self.action, "run").context("the action has no `run`")?;
         let mut command = self.account.command(lab, script);
         command.current_dir(&job).env("GITHUB_ACTION_PATH", ROOT).env("RUNNER_TEMP", job.path());
         command.env("GITHUB_OUTPUT", job.path().join("output"));
         command.env("GITHUB_STEP_SUMMARY", job.path().join("summary"));
         let step = self.step("Push and wait")?;
         for (variable, input) in self.action.lines().filter_map(|line| line.split_once(": ${{ inputs.")) {
-            command.env(variable.trim(), value(step, input.trim_end_matches(" }}")).unwrap_or_default());
+            command.env(variable.trim(), yaml_value(step, input.trim_end_matches(" }}")).unwrap_or_default());
         }
-        let log = succeed(command, "the step \"Push and wait\"").await?;
+        let log = run_ok(command, "the step \"Push and wait\"").await?;
         println!("{log}");
         Ok(published.elapsed())
     }
@@ -117,7 +117,7 @@ impl Workflow {
 }
 
 /// The first single-line value of this key in a YAML text.
-fn value<'a>(yaml: &'a str, key: &str) -> Option<&'a str> {
+fn yaml_value<'a>(yaml: &'a str, key: &str) -> Option<&'a str> {
     yaml.lines().find_map(|line| line.trim().strip_prefix(key)?.strip_prefix(": "))
 }
 
@@ -137,7 +137,7 @@ impl Account {
         let path = format!("{}/bin:{}", lab.dir().display(), env::var("PATH").unwrap_or_default());
         let mut command = Command::from(lab.builder.command(line));
         command.current_dir(&home).env("HOME", &home).env("PATH", path).kill_on_drop(true);
-        command.env("AWS_ENDPOINT_URL", lab.api()).env("AWS_REGION", Settings::default().region);
+        command.env("AWS_ENDPOINT_URL", lab.api_url()).env("AWS_REGION", Settings::default().region);
         command.env("AWS_EC2_METADATA_DISABLED", "true");
         command.env("AWS_ACCESS_KEY_ID", &self.key.id).env("AWS_SECRET_ACCESS_KEY", &self.key.secret);
         command.envs(self.key.token.iter().map(|token| ("AWS_SESSION_TOKEN", token)));
@@ -145,7 +145,7 @@ impl Account {
     }
 }
 
-async fn succeed(mut command: Command, name: &str) -> Result<String> {
+async fn run_ok(mut command: Command, name: &str) -> Result<String> {
     let output = timeout(TIMEOUT, command.output()).await.with_context(|| format!("wait for {name}"))??;
     let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
     let stderr = String::from_utf8_lossy(&output.stderr);

@@ -10,14 +10,14 @@ use demo::programs::Programs;
 use fakeaws::{LifecycleState, SCALING_TAG};
 use tokio::{task::JoinHandle, time::sleep};
 
-use super::terraform::Applied;
+use super::terraform::TerraformState;
 use crate::{
-    fleet::{Lab, instance},
+    fleet::{Lab, instance_id},
     machine::{FirstBoot, MachineOptions, UserdataRunner},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Shorter than the example's hooks, so only an agent can end a wait in time.
+/// Shorter than the timeouts of the example's lifecycle hooks, so the test passes only if the agents complete the hooks.
 const TIMEOUT: Duration = Duration::from_secs(280);
 
 pub(super) struct Group {
@@ -28,12 +28,12 @@ pub(super) struct Group {
 }
 
 impl Group {
-    pub(super) async fn create(lab: &Lab, applied: &Applied) -> Result<Self> {
-        let name = applied.group_name()?;
-        lab.cloud.put_scaling_group(&name, &applied.hooks()?).await?;
-        let mut tags = applied.instance_tags()?;
+    pub(super) async fn create(lab: &Lab, terraform: &TerraformState) -> Result<Self> {
+        let name = terraform.group_name()?;
+        lab.cloud.put_scaling_group(&name, &terraform.hooks()?).await?;
+        let mut tags = terraform.instance_tags()?;
         tags.insert(SCALING_TAG.to_owned(), name.clone());
-        Ok(Self { size: applied.group_size()?, name, tags, userdata: applied.userdata()? })
+        Ok(Self { size: terraform.group_size()?, name, tags, userdata: terraform.userdata()? })
     }
 
     pub(super) async fn in_service(&self, lab: &Lab) -> Result<BTreeSet<String>> {
@@ -42,7 +42,7 @@ impl Group {
     }
 
     /// Waits until the group has its size, and no instance waits for a hook.
-    pub(super) async fn reach_size(&self, lab: &mut Lab) -> Result<()> {
+    pub(super) async fn wait_for_capacity(&self, lab: &mut Lab) -> Result<()> {
         let deadline = Instant::now() + TIMEOUT;
         while !self.reconcile(lab).await? {
             let states = lab.cloud.lifecycle_states(&self.name).await?;
@@ -65,18 +65,19 @@ impl Group {
     pub(super) async fn refresh(&self, lab: &mut Lab) -> Result<()> {
         for old in self.in_service(lab).await? {
             self.launch(lab).await?;
-            self.reach_size(lab).await?;
+            self.wait_for_capacity(lab).await?;
             lab.cloud.scale_in(&old).await?;
-            self.reach_size(lab).await?;
+            self.wait_for_capacity(lab).await?;
         }
         Ok(())
     }
 
-    /// Returns whether there was nothing to do or to wait for.
+    /// Switches terminated instances off, and launches an instance if the group is too small. Returns whether the group
+    /// is stable: at full size, with no instance launching or terminating.
     async fn reconcile(&self, lab: &mut Lab) -> Result<bool> {
         let states = lab.cloud.lifecycle_states(&self.name).await?;
         for host in &mut lab.hosts {
-            if states.get(&instance(host.number)) == Some(&LifecycleState::Terminated) {
+            if states.get(&instance_id(host.number)) == Some(&LifecycleState::Terminated) {
                 host.power_off();
             }
         }
@@ -93,14 +94,14 @@ impl Group {
         let options = MachineOptions {
             systemd: Some(Programs::find()?),
             first_boot: Some(FirstBoot {
-                by: UserdataRunner::AmazonInit,
+                runner: UserdataRunner::AmazonInit,
                 userdata: self.userdata.clone().into_bytes(),
             }),
             has_public_address: true,
             ..MachineOptions::default()
         };
         let host = lab.launch(options).await?;
-        let id = instance(lab.hosts[host].number);
+        let id = instance_id(lab.hosts[host].number);
         lab.cloud.set_tags(&id, &self.tags).await?;
         lab.cloud.scale_out(&id).await?;
         lab.hosts[host].power_on()

@@ -16,14 +16,14 @@ use crate::{
 const TEST_FILE: &str = include_str!("lab.tftest.hcl");
 
 /// Terraform's state after the apply.
-pub(super) struct Applied {
+pub(super) struct TerraformState {
     state: Value,
 }
 
-impl Applied {
+impl TerraformState {
     pub(super) async fn apply(lab: &Lab) -> Result<Self> {
-        // Terraform writes beside its configuration. The archive leaves out the state and variables of a user's own
-        // apply.
+        // Work in a copy, because Terraform writes next to its configuration. Copy only tracked files, to leave out any
+        // state and variables from a developer's own `terraform apply`.
         let copy = lab.dir().join("repository");
         fs::create_dir(&copy)?;
         let archive = "git ls-files -z terraform nixos | tar --create --null --files-from=-";
@@ -117,11 +117,11 @@ async fn test_file(lab: &Lab) -> Result<String> {
     let values = [
         ("@ADMIN@", format!("arn:aws:iam::{account}:user/{ENGINEER}")),
         ("@CACHE@", lab.cache.url.clone()),
-        ("@FRONT@", lab.fronts[WEB].to_string()),
+        ("@FRONT@", lab.frontends[WEB].to_string()),
         ("@PUBLIC_KEY@", lab.builder.public_key.clone()),
         ("@ROLES@", format!("arn:aws:iam::{account}:role")),
         ("@SYSTEM@", format!("s3://{bucket}/{key}?region={region}")),
-        ("@TARGET_GROUP@", lab.cloud.put_group(WEB, &layout::instances()).await?.arn),
+        ("@TARGET_GROUP@", lab.cloud.put_group(WEB, &layout::instance_target_group()).await?.arn),
         ("@REGION@", region),
     ];
     Ok(values.iter().fold(TEST_FILE.to_owned(), |file, (name, value)| file.replace(name, value)))

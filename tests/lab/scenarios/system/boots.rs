@@ -35,13 +35,13 @@ async fn unsuitable_boot_loader_is_refused_before_any_drain() -> Result<()> {
             fleet.push(&fleet.user.publish("options", &system)?, 0).await?;
             assert_refused(fleet, &system.kernel("2"), option).await?;
         }
-        ensure!(fleet.boots() == [1]);
+        ensure!(fleet.boot_counts() == [1]);
 
         let unguarded = no_generations().set("system.unguarded_boot", true);
         fleet.push(&fleet.user.publish("unguarded", &unguarded)?, 0).await?;
         let path = fleet.user.publish("kernel", &unguarded.kernel("2"))?;
         fleet.push(&path, 0).await?;
-        ensure!(fleet.boots() == [2]);
+        ensure!(fleet.boot_counts() == [2]);
         fleet.assert_running(&path).await
     })
     .await
@@ -75,7 +75,7 @@ async fn trial_boot_runs_pre_switch_and_unit_checks() -> Result<()> {
         fleet.push(&path, 0).await?;
         fleet.assert_running(&path).await?;
 
-        // The hosts have kept the new system, and the image's checks still refuse every switch and boot.
+        // Pushing the original image must work too, although its pre-switch checks still refuse every switch and boot.
         fleet.user.publish_path(&image)?;
         ensure!(
             !fleet.push(&image, 0).await?.contains("is ignored"),

@@ -4,18 +4,18 @@ use anyhow::{Result, ensure};
 
 use crate::system::{Definition, Fleet, SETTINGS, assert_contains, run_scenario};
 
-/// Writes a release that installs its own agent and configuration, and then runs `last`. Its name is appended to the
-/// agent's file.
-fn write_release(fleet: &Fleet, name: &str, system: Definition, last: &str) -> Result<String> {
+/// Writes a release that installs its own agent and configuration, and then runs `extra_script`. It appends `name` to
+/// the agent's binary, so that a test can tell which release installed the running agent.
+fn write_release(fleet: &Fleet, name: &str, system: Definition, extra_script: &str) -> Result<String> {
     let programs = fleet.user.programs.display();
-    // The programs are moved into place, because systemd may start the agent at any time.
+    // Install the programs with an atomic rename, because systemd may start the agent at any time.
     let apply = format!(
         "#!/bin/sh -e
          install '{programs}/deployinatord' '{programs}/deployinatord-keeper' /usr/local
          printf '\\n{name}' >>/usr/local/deployinatord
          mv /usr/local/deployinatord* /usr/local/bin
          cp settings.toml /{SETTINGS}
-         {last}\n"
+         {extra_script}\n"
     );
     fleet.user.write(&format!("{name}/bin/apply"), &apply)?;
     let settings = system.set("service.web.environment.APPLIED", name).toml();
@@ -38,7 +38,7 @@ async fn apply_replaces_the_agent_and_reverts_on_failure() -> Result<()> {
     const NOTICE: &str = "no previous";
     run_scenario(3, async |fleet| {
         fleet.start_debian().await?;
-        let traffic = fleet.traffic();
+        let traffic = fleet.start_traffic();
         let failing = write_release(fleet, "failing", fleet.system(), "echo no such package; false")?;
         assert_contains(&fleet.user.cli(&format!("system push {failing} --dry-run"), 0).await?, &[NOTICE])?;
         assert_contains(&fleet.push(&failing, 3).await?, &["no such package", "not undone"])?;
@@ -46,16 +46,16 @@ async fn apply_replaces_the_agent_and_reverts_on_failure() -> Result<()> {
         fleet.push(&write_release(fleet, "first", fleet.system(), "")?, 0).await?;
         assert_applied(fleet, "first").await?;
 
-        let destroys =
+        let break_agent =
             "install /bin/false /usr/local/bin/deployinatord; rm /usr/local/bin/deployinatord-keeper";
-        let broken = write_release(fleet, "broken", fleet.system(), destroys)?;
+        let broken = write_release(fleet, "broken", fleet.system(), break_agent)?;
         ensure!(!fleet.user.cli(&format!("system push {broken} --dry-run"), 0).await?.contains(NOTICE));
         let misspelt = write_release(fleet, "misspelt", fleet.system().set("service.web.prot", 80), "")?;
         for (release, logged) in [(broken, "status=1/FAILURE"), (misspelt, "service.web.prot")] {
             assert_contains(&fleet.push(&release, 1).await?, &["the agent did not start", logged])?;
             assert_applied(fleet, "first").await?;
         }
-        ensure!(fleet.boots() == [1, 1, 1]);
+        ensure!(fleet.boot_counts() == [1, 1, 1]);
 
         let needs_reboot = "[ $(cat /etc/hostname) != h2 ] || touch /run/reboot-required";
         fleet.push(&write_release(fleet, "second", fleet.system(), needs_reboot)?, 0).await?;
@@ -65,7 +65,7 @@ async fn apply_replaces_the_agent_and_reverts_on_failure() -> Result<()> {
 
         fleet.hosts[2].shell("touch /run/reboot-required")?;
         fleet.user.cli("system reboot --if-needed --wait", 0).await?;
-        ensure!(fleet.boots() == [1, 2, 2]);
+        ensure!(fleet.boot_counts() == [1, 2, 2]);
         assert_applied(fleet, "first").await?;
         traffic.assert_no_failures().await
     })
@@ -84,7 +84,7 @@ while os.path.exists('/run/upgrading'): time.sleep(0.1)
 async fn hosts_wait_for_dpkg_and_detect_new_kernels() -> Result<()> {
     run_scenario(3, async |fleet| {
         fleet.start_debian().await?;
-        let traffic = fleet.traffic();
+        let traffic = fleet.start_traffic();
         let host = &fleet.hosts[0];
         host.shell(&format!("cat >/usr/local/upgrade.py <<'END'\n{UPGRADE}END"))?;
         let upgrade = "systemd-run --quiet /usr/bin/python3 /usr/local/upgrade.py; until [ -e /run/upgrading ]; do sleep 0.1; done";
@@ -99,12 +99,13 @@ async fn hosts_wait_for_dpkg_and_detect_new_kernels() -> Result<()> {
             ensure!(host.service_pid()? == pid, "the host has drained");
             host.shell("rm /run/upgrading")
         })?;
-        ensure!(fleet.boots() == [1, 1, 1]);
+        ensure!(fleet.boot_counts() == [1, 1, 1]);
         fleet.wait_for_output("system status", "the newer kernel 98.").await?;
         fleet.user.cli("system reboot --if-needed --wait", 0).await?;
-        ensure!(fleet.boots() == [2, 1, 1]);
+        ensure!(fleet.boot_counts() == [2, 1, 1]);
 
-        // An upgrade begins after the drain, and real apt fails on its lock. The host's language is German.
+        // An unattended upgrade takes dpkg's lock after the drain, so the release's `apt-get` fails. That must be
+        // recognised even though the host's language is German.
         host.shell("systemctl set-environment LANG=C.UTF-8 LANGUAGE=de")?;
         let on_h1 = |name: &str, by_upgrade: &str, by_script: &str| {
             let script = format!(
@@ -116,9 +117,9 @@ async fn hosts_wait_for_dpkg_and_detect_new_kernels() -> Result<()> {
             write_release(fleet, name, fleet.system(), &script)
         };
         fleet.push(&on_h1("second", "true", &kernel(99))?, 0).await?;
-        ensure!(fleet.boots() == [3, 1, 1]);
+        ensure!(fleet.boot_counts() == [3, 1, 1]);
         fleet.push(&on_h1("third", &kernel(100), "true")?, 0).await?;
-        ensure!(fleet.boots() == [3, 1, 1], "it rebooted for the upgrade's kernel");
+        ensure!(fleet.boot_counts() == [3, 1, 1], "it rebooted for the upgrade's kernel");
         assert_applied(fleet, "third").await?;
         traffic.assert_no_failures().await
     })

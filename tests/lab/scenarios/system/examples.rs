@@ -17,8 +17,8 @@ const CHANNEL: &str = include_str!("../../../../docs/examples/nixos-from-a-chann
 const NIXOS_TEST_STEPS: &str = include_str!("../../../../nixos/test-releases.sh");
 const DROPLETS: &str = include_str!("../../../../packaging/inventory/droplets");
 
-/// Evaluates a NixOS module, and replaces the tables of the fleet's settings that it has. Only the deadlines stay
-/// short.
+/// Evaluates a NixOS module. Each settings table that the module defines replaces the fleet's table of that name,
+/// except that the lab's short `system.deadlines` are kept.
 async fn configure(fleet: &mut Fleet, module: &str) -> Result<()> {
     fleet.user.write("page.nix", &module.replace("ssh-ed25519 AAAA…", &fleet.user.ssh_key()?))?;
     let evaluate = "nix-instantiate --eval --strict --json page.nix --attr services.deployinator.settings";
@@ -47,7 +47,7 @@ async fn single_server_reverts_a_system_without_network() -> Result<()> {
         fleet.start().await?;
         let release = code_block(REMOTE_SERVER, "Release")?;
         let pids = fleet.service_pids()?;
-        let traffic = fleet.traffic();
+        let traffic = fleet.start_traffic();
         let good = edit_flake(fleet, "good", &fleet.system())?;
         assert_contains(&fleet.user.shell(&release.replace(" --witness", ""), 3).await?, &["--witness"])?;
         fleet.abort().await?;
@@ -65,7 +65,7 @@ async fn single_server_reverts_a_system_without_network() -> Result<()> {
         fleet.user.shell(release, 0).await?;
         fleet.assert_running(&kernel).await?;
         fleet.user.shell(code_block(REMOTE_SERVER, "Roll back")?, 0).await?;
-        ensure!(fleet.boots() == [3]);
+        ensure!(fleet.boot_counts() == [3]);
         fleet.assert_running(&good).await
     })
     .await
@@ -80,7 +80,7 @@ async fn droplets_follow_channel_and_refuse_default_config() -> Result<()> {
         fleet.base = fleet.system().file("etc/deployinator/droplets", &droplets_with_fake_doctl());
         fleet.start().await?;
         let identities = || fleet.hosts.iter().map(|host| host.shell(IDENTITY)).collect::<Result<Vec<_>>>();
-        let traffic = fleet.traffic();
+        let traffic = fleet.start_traffic();
         let before = identities()?;
         let release = async |label, system: Definition, code| {
             let path = publish_from_ci(fleet, label, &system).await?;
@@ -110,39 +110,41 @@ async fn droplets_follow_channel_and_refuse_default_config() -> Result<()> {
     .await
 }
 
-/// Returns the system that the fleet ends on. The window stays open.
+/// Tests the page's nightly and two-weekly schedules. Returns the system that the fleet then runs, and leaves the deploy
+/// window open.
 async fn follow_both_schedules(fleet: &Fleet) -> Result<String> {
     let nightly = code_block(CHANNEL, "Update every night")?;
     let two_weekly = code_block(CHANNEL, "Update every second week")?;
-    let held = async |label, gate| {
+    let publish_while_closed = async |label, gate| {
         let path = publish_from_ci(fleet, label, &fleet.system()).await?;
         fleet.wait_for_output("system history --output json", &format!("nixos-system-{label}")).await?;
         fleet.wait_for_output("system status --output json", "\"gate_closed\"").await?;
         fleet.wait_for_output("system status", &format!("gate {gate} is closed until")).await?;
         anyhow::Ok(path)
     };
-    let completes = async |path: &str| {
+    let assert_completes = async |path: &str| {
         fleet.user.shell(code_block(CHANNEL, "See the result")?, 0).await?;
         fleet.assert_running(path).await
     };
 
     set_schedule(fleet, nightly, 6, 0).await?;
-    let noon = held("noon", "nightly").await?;
-    let evening = held("evening", "nightly").await?;
+    let noon = publish_while_closed("noon", "nightly").await?;
+    let evening = publish_while_closed("evening", "nightly").await?;
     fleet.wait_for_output("system history", "superseded").await?;
     set_schedule(fleet, nightly, -2, 0).await?;
-    completes(&evening).await?;
+    assert_completes(&evening).await?;
     ensure!(!fleet.hosts.iter().any(|host| host.has_tried(&noon)), "a host did not wait for the window");
 
     set_schedule(fleet, two_weekly, -2, 10).await?;
-    let urgent = held("urgent", "two-weekly").await?;
+    let urgent = publish_while_closed("urgent", "two-weekly").await?;
     fleet.user.shell(code_block(CHANNEL, "Release an urgent fix")?, 0).await?;
-    completes(&urgent).await?;
+    assert_completes(&urgent).await?;
     set_schedule(fleet, two_weekly, -2, 17).await?;
     Ok(urgent)
 }
 
-/// Containers share the machine's clock, so this moves the page's window instead. The cluster tests move the clock.
+/// Sets the page's policy, with its deploy window shifted relative to the current time. Lab hosts share this machine's
+/// clock, so the clock cannot be moved as it is in the cluster tests.
 async fn set_schedule(fleet: &Fleet, policy: &str, opens_in_hours: i64, started_days_ago: i64) -> Result<()> {
     // One reading of the clock, so that the weekday and the hours agree at midnight.
     let opening = UNIX_EPOCH.elapsed()?.as_secs().cast_signed() + opens_in_hours * 3600;
@@ -181,11 +183,11 @@ fn droplets_with_fake_doctl() -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn nixos_test_script_keeps_good_and_reverts_bad_system() -> Result<()> {
     run_scenario(3, async |fleet| {
-        let own = fleet.system().named("own");
-        fleet.launch(&fleet.user.build("own-image", &own)?).await?;
+        let test_system = fleet.system().named("own");
+        fleet.launch(&fleet.user.build("own-image", &test_system)?).await?;
         fleet.start().await?;
-        let good = fleet.user.build("good", &own.clone().file("etc/released", "good"))?;
-        let unreachable = fleet.user.build("unreachable", &own.unit("firewall", FIREWALL))?;
+        let good = fleet.user.build("good", &test_system.clone().file("etc/released", "good"))?;
+        let unreachable = fleet.user.build("unreachable", &test_system.unit("firewall", FIREWALL))?;
         fleet.user.write("test-releases.sh", NIXOS_TEST_STEPS)?;
         fleet.user.shell(&format!("./test-releases.sh own {good} {unreachable} nix.secret"), 0).await?;
         fleet.hosts[0].assert_current_and_default(&good)?;

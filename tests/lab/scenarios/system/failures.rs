@@ -28,14 +28,15 @@ async fn unreachable_host_reverts() -> Result<()> {
         ] {
             failure.assert_reverts_to(&image, fleet).await?;
         }
-        second_host_fails(fleet, &image).await
+        assert_second_host_failure_reverts(fleet, &image).await
     })
     .await
 }
 
-/// The canary has already kept the system, and must return to one that was never a release.
-async fn second_host_fails(fleet: &Fleet, image: &str) -> Result<()> {
-    let traffic = fleet.traffic();
+/// Lets the second host fail after the canary has committed to the new system. The canary must then roll back to its
+/// original image, which was never pushed as a release.
+async fn assert_second_host_failure_reverts(fleet: &Fleet, image: &str) -> Result<()> {
+    let traffic = fleet.start_traffic();
     let flag = format!("{SHARED}/fail");
     let system = fleet.system().on_activation(&format!("[ ! -e {flag} ]"));
     let path = fleet.user.publish("second-fails", &system)?;

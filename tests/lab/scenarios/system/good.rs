@@ -5,10 +5,12 @@ use serde_json::json;
 
 use crate::system::{Fleet, assert_contains, change_overhead, run_scenario};
 
-async fn print_overhead(fleet: &Fleet, what: &str, service: f64) -> Result<()> {
+async fn print_overhead(fleet: &Fleet, label: &str, service_secs: f64) -> Result<()> {
     let system = change_overhead(fleet, "@system").await?;
-    let ratio = system / service;
-    println!("figures: {what}: {system:.2} s for each host, {ratio:.2} times a service's {service:.2} s");
+    let ratio = system / service_secs;
+    println!(
+        "figures: {label}: {system:.2} s for each host, {ratio:.2} times a service's {service_secs:.2} s"
+    );
     Ok(())
 }
 
@@ -25,23 +27,23 @@ async fn switch_boot_rollback_and_new_host_succeed() -> Result<()> {
     run_scenario(3, async |fleet| {
         let image = fleet.start().await?;
         fleet.set_policy("@system", "soak = \"0s\"").await?;
-        let traffic = fleet.traffic();
+        let traffic = fleet.start_traffic();
         fleet.release_service("web-2").await?;
-        let service = change_overhead(fleet, "web").await?;
+        let service_secs = change_overhead(fleet, "web").await?;
 
         let first = fleet.user.publish("first", &fleet.system().static_inventory(4))?;
         fleet.user.cli(&format!("system push {first} --dry-run"), 0).await?;
         fleet.assert_running(&image).await?;
         fleet.push(&first, 0).await?;
         fleet.assert_running(&first).await?;
-        ensure!(fleet.boots() == [1, 1, 1]);
-        print_overhead(fleet, "switch", service).await?;
+        ensure!(fleet.boot_counts() == [1, 1, 1]);
+        print_overhead(fleet, "switch", service_secs).await?;
 
         let kernel = fleet.user.publish("second", &fleet.system().kernel("2"))?;
         fleet.push(&kernel, 0).await?;
         fleet.assert_running(&kernel).await?;
-        ensure!(fleet.boots() == [2, 2, 2]);
-        print_overhead(fleet, "trial boot", service).await?;
+        ensure!(fleet.boot_counts() == [2, 2, 2]);
+        print_overhead(fleet, "trial boot", service_secs).await?;
 
         // The previous system must survive a garbage collection.
         fleet.user.output(&format!("mv {} hidden", fleet.user.cache.folder.display())).await?;
@@ -67,30 +69,30 @@ async fn only_reboots_drain_and_drift_is_replaced() -> Result<()> {
     run_scenario(3, async |fleet| {
         fleet.base = fleet.system().set("store.kind", "nix").set("system.drain", "when_needed");
         let image = fleet.start().await?;
-        let traffic = fleet.traffic();
+        let traffic = fleet.start_traffic();
         fleet.user.cli("system reboot --wait", 0).await?;
         fleet.assert_running(&image).await?;
-        ensure!(fleet.boots() == [2, 2, 2]);
+        ensure!(fleet.boot_counts() == [2, 2, 2]);
 
         let pids = fleet.service_pids()?;
         let first = fleet.user.publish("first", &fleet.system().set("people.bob.role", "viewer"))?;
         fleet.push(&first, 0).await?;
         fleet.user.cli("system reboot --if-needed --wait", 0).await?;
         fleet.assert_running(&first).await?;
-        ensure!(fleet.service_pids()? == pids && fleet.boots() == [2, 2, 2], "a service was restarted");
+        ensure!(fleet.service_pids()? == pids && fleet.boot_counts() == [2, 2, 2], "a service was restarted");
 
         let manual = fleet.user.publish("manual", &fleet.system().kernel("2"))?;
         rebuild_by_hand(fleet, 1, &manual)?;
         fleet.wait_for_output("system status", "drifted").await?;
         fleet.user.cli("system reboot --if-needed --wait", 0).await?;
-        ensure!(fleet.boots() == [2, 3, 2]);
+        ensure!(fleet.boot_counts() == [2, 3, 2]);
         fleet.hosts[1].assert_current_and_default(&manual)?;
         assert_contains(&fleet.user.cli("system status", 0).await?, &["drifted"])?;
 
         let second = fleet.user.publish("second", &fleet.system())?;
         fleet.push(&second, 0).await?;
         fleet.assert_running(&second).await?;
-        ensure!(fleet.boots() == [2, 4, 2]);
+        ensure!(fleet.boot_counts() == [2, 4, 2]);
         ensure!(!fleet.user.cli("system status", 0).await?.contains("drifted"));
         traffic.assert_no_failures().await
     })
@@ -108,7 +110,7 @@ async fn signed_index_gives_each_host_its_own_system() -> Result<()> {
         let db = fleet.system().named("db");
         fleet.launch(&fleet.user.build("db-image", &db)?).await?;
         fleet.start().await?;
-        let traffic = fleet.traffic();
+        let traffic = fleet.start_traffic();
 
         let web_1 = fleet.user.publish("web-1", &web)?;
         let db_1 = fleet.user.publish("db-1", &db)?;
@@ -119,7 +121,7 @@ async fn signed_index_gives_each_host_its_own_system() -> Result<()> {
         fleet.hosts[0].shell(&format!("test ! -e {web_1}"))?;
         fleet.hosts[1].shell(&format!("test ! -e {db_1}"))?;
 
-        // These are in no cache.
+        // These systems are not published to a cache, so the push must upload them.
         let web_2 = fleet.user.build("web-2", &web)?;
         let db_2 = fleet.user.build("db-2", &db)?;
         let index = pack(fleet, &format!("web={web_2} db={db_2}")).await?;

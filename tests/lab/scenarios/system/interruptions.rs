@@ -18,10 +18,11 @@ const KILL_GUARD: &str = "systemctl kill --signal KILL --kill-who main deployina
 async fn trial_survives_killed_guard_and_reverts_on_power_cut() -> Result<()> {
     run_scenario(3, async |fleet| {
         fleet.start().await?;
-        let traffic = fleet.traffic();
+        let traffic = fleet.start_traffic();
         let gate = format!("{SHARED}/continue");
-        let waits = fleet.system().on_activation(&format!("until [ -e {gate} ]; do sleep 0.2; done"));
-        let good = fleet.user.publish("good", &waits)?;
+        let blocking_system =
+            fleet.system().on_activation(&format!("until [ -e {gate} ]; do sleep 0.2; done"));
+        let good = fleet.user.publish("good", &blocking_system)?;
         tokio::try_join!(fleet.push(&good, 0), async {
             wait("the activation runs", async || fleet.canary(&good)).await?.shell(KILL_GUARD)?;
             Ok(fs::write(&gate, "")?)
@@ -34,7 +35,7 @@ async fn trial_survives_killed_guard_and_reverts_on_power_cut() -> Result<()> {
             fleet.hosts[fleet.wait_for_stage(&bad, Stage::Confirming).await?].shell(KILL_GUARD)
         })?;
         fleet.assert_running(&good).await?;
-        ensure!(fleet.boots() == [1, 1, 1]);
+        ensure!(fleet.boot_counts() == [1, 1, 1]);
         traffic.assert_no_failures().await?;
 
         fleet.set_policy("@system", "soak = \"2m\"").await?;
@@ -47,7 +48,7 @@ async fn trial_survives_killed_guard_and_reverts_on_power_cut() -> Result<()> {
 }
 
 async fn cut_power_during_soak(fleet: &mut Fleet, kernel: &'static str, old: &str) -> Result<()> {
-    let traffic = fleet.traffic();
+    let traffic = fleet.start_traffic();
     let path = fleet.user.publish("interrupted", &fleet.system().kernel(kernel))?;
     fleet.user.cli(&format!("system push {path}"), 0).await?;
     let index = fleet.wait_for_stage(&path, Stage::Soaking).await?;
@@ -70,13 +71,13 @@ async fn host_that_is_lost_on_trial_halts_the_rollout() -> Result<()> {
         let inventory =
             json!({ "kind": "program", "command": ["cat", format!("{SHARED}/hosts")], "poll": "5s" });
         fleet.base = fleet.system().set("inventory", inventory);
-        list_hosts(3, "")?;
+        write_inventory(3, "")?;
         let image = fleet.start().await?;
-        let traffic = fleet.traffic();
+        let traffic = fleet.start_traffic();
 
         let (fatal, lost) = hang_a_host(fleet).await?;
-        // As Auto Scaling does.
-        list_hosts(4, &fleet.hosts[lost].name)?;
+        // Terminate the hung host and launch a replacement, as Auto Scaling would.
+        write_inventory(4, &fleet.hosts[lost].name)?;
         fleet.launch(&image).await?;
         assert_halts_without(fleet, lost, &fatal, &image).await?;
         fleet.wait_for_output("cluster show", "3 voters").await?;
@@ -90,7 +91,7 @@ async fn host_that_is_lost_on_trial_halts_the_rollout() -> Result<()> {
     .await
 }
 
-fn list_hosts(count: u8, terminated: &str) -> Result<()> {
+fn write_inventory(count: u8, terminated: &str) -> Result<()> {
     let lines = (1..=count).map(|number| {
         let host = net::namespace(number);
         let state = if host == terminated { "terminated" } else { "present" };

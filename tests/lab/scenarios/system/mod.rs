@@ -18,9 +18,9 @@ const FAILING_UNIT: &str = "[Service]\nType=oneshot\nExecStart=false\n";
 struct Failure {
     label: &'static str,
     system: Definition,
-    /// A part of the CLI's output.
+    /// Text that the output of the failed push must contain.
     reason: &'static str,
-    /// The boots that the trial and the revert take.
+    /// The expected number of reboots for the trial and the revert together.
     boots: usize,
 }
 
@@ -33,8 +33,8 @@ impl Failure {
     async fn assert_reverts_to(self, old: &str, fleet: &Fleet) -> Result<()> {
         let check = async {
             let path = fleet.user.publish(self.label, &self.system)?;
-            let all_boots = || fleet.boots().iter().sum::<usize>();
-            let traffic = fleet.traffic();
+            let all_boots = || fleet.boot_counts().iter().sum::<usize>();
+            let traffic = fleet.start_traffic();
             let before = all_boots();
             assert_contains(&fleet.push(&path, 1).await?, &[self.reason])?;
             fleet.assert_running(old).await?;
@@ -43,9 +43,9 @@ impl Failure {
             traffic.assert_no_failures().await?;
             revert_time(fleet, fleet.canary(&path)?).await
         };
-        let (total, back) = check.await.context(self.label)?;
+        let (total_secs, revert_secs) = check.await.context(self.label)?;
         println!(
-            "figures: {}: in service {total:.1} s after the grant; the revert took {back:.1} s",
+            "figures: {}: in service {total_secs:.1} s after the grant; the revert took {revert_secs:.1} s",
             self.label
         );
         Ok(())

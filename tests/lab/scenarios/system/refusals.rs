@@ -10,7 +10,7 @@ use crate::system::{assert_contains, run_scenario};
 async fn wrong_system_is_refused_before_any_drain() -> Result<()> {
     run_scenario(3, async |fleet| {
         let image = fleet.start().await?;
-        let traffic = fleet.traffic();
+        let traffic = fleet.start_traffic();
         let pids = fleet.service_pids()?;
         let system = || fleet.system();
         let web = fleet.base.settings["service"]["web"].clone();

@@ -42,9 +42,9 @@ fn audit_lines(fixture: &TestFleet, number: usize, call: &str) -> Result<Vec<ser
 }
 
 /// Starts all agents, and waits for their cluster.
-async fn started(mut fixture: TestFleet) -> Result<TestFleet> {
+async fn start_fleet(mut fixture: TestFleet) -> Result<TestFleet> {
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     Ok(fixture)
 }
 
@@ -135,10 +135,10 @@ async fn certificate_determines_allowed_commands() -> Result<()> {
 #[ignore = "slow"]
 async fn host_cannot_follow_or_propose_as_another() -> Result<()> {
     let (fixture, _) = TestFleet::serving(3).await?;
-    let cluster = tests::show(&fixture, 0).await?.cluster;
-    let at = fixture.fleet.agents[0].address;
-    let mut second = AgentClient::new(trust::connect_as(fixture.fleet.credentials_of(1)?, at).await?);
-    let person = trust::connect(at).await?;
+    let cluster = tests::cluster_show(&fixture, 0).await?.cluster;
+    let address = fixture.fleet.agents[0].address;
+    let mut second = AgentClient::new(trust::connect_as(fixture.fleet.credentials_of(1)?, address).await?);
+    let person = trust::connect(address).await?;
 
     for (host, expected) in [("h2", None), ("h1", Some(Code::PermissionDenied))] {
         let request = v1::FollowRequest { version: 1, cluster: cluster.clone(), host: host.into() };
@@ -149,8 +149,8 @@ async fn host_cannot_follow_or_propose_as_another() -> Result<()> {
             r#"{{"report":{{"host":"{host}","service":"web","report":{{"runs":{{"release":null}}}}}}}}"#
         );
         let plan = r#"{"silent":{"host":"h3"}}"#.to_owned();
-        for (proposer, act) in [("h2", &report), ("h1", &report), ("h1", &plan)] {
-            let command = format!(r#"{{"proposer":"{proposer}/test","sequence":1,"at":0,"act":{act}}}"#);
+        for (proposer, mutation) in [("h2", &report), ("h1", &report), ("h1", &plan)] {
+            let command = format!(r#"{{"proposer":"{proposer}/test","sequence":1,"at":0,"act":{mutation}}}"#);
             let request = v1::ProposeRequest {
                 warrant: None,
                 may_relay: false,
@@ -163,7 +163,7 @@ async fn host_cannot_follow_or_propose_as_another() -> Result<()> {
             assert_eq!(
                 refused == Some(Code::PermissionDenied),
                 !is_allowed,
-                "{proposer} proposes {act}: {refused:?}"
+                "{proposer} proposes {mutation}: {refused:?}"
             );
         }
     }
@@ -179,7 +179,7 @@ async fn leader_refuses_messages_impersonating_a_host() -> Result<()> {
     let (mut fixture, _) = TestFleet::serving(2).await?;
     let leader = fixture.leader().await?;
     let other = fixture.other_than(&[leader])?;
-    let cluster = tests::show(&fixture, leader).await?.cluster;
+    let cluster = tests::cluster_show(&fixture, leader).await?.cluster;
     let channel =
         trust::connect_as(fixture.fleet.credentials_of(other)?, fixture.fleet.agents[leader].address);
     let channel = channel.await?;
@@ -206,11 +206,8 @@ async fn leader_refuses_messages_impersonating_a_host() -> Result<()> {
     client.propose(own).await?;
     assert_eq!(client.propose(foreign).await.unwrap_err().code(), Code::PermissionDenied);
 
-    let from_another = v1::PeerRequest { from: format!("{}.1", hosts[1]), ..Default::default() };
-    assert_eq!(
-        PeerClient::new(channel).exchange(from_another).await.unwrap_err().code(),
-        Code::PermissionDenied
-    );
+    let forged = v1::PeerRequest { from: format!("{}.1", hosts[1]), ..Default::default() };
+    assert_eq!(PeerClient::new(channel).exchange(forged).await.unwrap_err().code(), Code::PermissionDenied);
     Ok(())
 }
 
@@ -240,7 +237,7 @@ async fn first_release_fleet_migrates_to_tls() -> Result<()> {
     let old = Released::FIRST.agent()?;
     fixture.fleet.agents.iter_mut().for_each(|agent| agent.program = Some(old.clone()));
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     fixture.serve(&Recipe::good("release-1")).await?;
     let pids = fixture.pids().await?;
 
@@ -252,20 +249,24 @@ async fn first_release_fleet_migrates_to_tls() -> Result<()> {
         enable_tls(&mut fixture, number).await?;
         let name = fixture.fleet.agents[number].host.clone();
         poll_until(&format!("{name} is reachable again"), async || {
-            let shown = tests::show(&fixture, number).await.ok().filter(|shown| !shown.stale)?;
-            shown.hosts.iter().any(|host| host.host == name && host.level > 1).then_some(())
+            let cluster =
+                tests::cluster_show(&fixture, number).await.ok().filter(|cluster| !cluster.stale)?;
+            cluster.hosts.iter().any(|host| host.host == name && host.level > 1).then_some(())
         })
         .await?;
         if number == 1 {
             let refused = expect_exit(&fixture, &admin, 0, "cluster require-tls", (5, ""));
-            refused.await.context("older agents would be cut off")?;
+            refused.await.context("require-tls should be refused while it would cut off older agents")?;
             let source = fixture.release(&Recipe::good("release-2"))?;
             let push = fixture.push_at(3, &source, Some(policy())).await??;
-            let ended = fixture.watch(&push).ended().await?;
-            ensure!(ended.exit_code == 0, "two speak TLS, two do not: {ended:#?}");
+            let ended = fixture.watch(&push).wait_for_end().await?;
+            ensure!(
+                ended.exit_code == 0,
+                "the rollout should succeed with TLS on only two hosts: {ended:#?}"
+            );
         }
     }
-    ensure!(fixture.pids().await? != pids, "release 2 runs");
+    ensure!(fixture.pids().await? != pids, "release 2 should be running");
     let pids = fixture.pids().await?;
     let (code, text) = run_cli(&fixture, &[0], "status").await?;
     ensure!(code == 5 && text.contains("accepts only TLS"), "users should now need a certificate: {text}");
@@ -276,7 +277,7 @@ async fn first_release_fleet_migrates_to_tls() -> Result<()> {
         Endpoint::from_shared(format!("http://{first}"))?.local_address(Some(second.ip())).connect_lazy();
     let request = v1::HoldsRequest {
         version: 1,
-        cluster: tests::show(&fixture, 0).await?.cluster,
+        cluster: tests::cluster_show(&fixture, 0).await?.cluster,
         name: "demo".into(),
     };
     let as_agent = async || {
@@ -286,8 +287,8 @@ async fn first_release_fleet_migrates_to_tls() -> Result<()> {
     let restart = v1::RestartRequest { service: "web".into(), by: None };
     let refused = DeployinatorClient::new(plain.clone()).restart(restart).await;
     assert_eq!(refused.err().map(|status| status.code()), Some(Code::Unauthenticated));
-    let act = r#"{"require_tls":{"required":true,"by":{"name":"","reason":""}}}"#;
-    let command = format!(r#"{{"proposer":"h2/test","sequence":1,"at":0,"act":{act}}}"#).into();
+    let mutation = r#"{"require_tls":{"required":true,"by":{"name":"","reason":""}}}"#;
+    let command = format!(r#"{{"proposer":"h2/test","sequence":1,"at":0,"act":{mutation}}}"#).into();
     let proposal =
         v1::ProposeRequest { version: 1, cluster: request.cluster.clone(), command, ..Default::default() };
     let refused = AgentClient::new(plain.clone()).propose(proposal).await;
@@ -305,8 +306,8 @@ async fn first_release_fleet_migrates_to_tls() -> Result<()> {
     let push =
         poll_until("the fleet accepts a push", async || fixture.push_at(0, &second, None).await.ok()?.ok())
             .await?;
-    let ended = fixture.watch(&push).ended().await?;
+    let ended = fixture.watch(&push).wait_for_end().await?;
     ensure!(ended.exit_code == 0, "{ended:#?}");
-    ensure!(fixture.pids().await? != pids, "release 3 runs");
+    ensure!(fixture.pids().await? != pids, "release 3 should be running");
     Ok(())
 }

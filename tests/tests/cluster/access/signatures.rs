@@ -11,7 +11,8 @@ use anyhow::{Context, Result, ensure};
 use api::v1;
 use demo::releases::Recipe;
 use tests::{
-    AgentCommand, TestFleet, WAIT_TIMEOUT, answer, hold, policy, poll_until, run_cli, run_ok, skipped, web,
+    AgentCommand, TestFleet, WAIT_TIMEOUT, hold, policy, poll_until, query_release, report_skip, run_cli,
+    run_ok, web,
 };
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -25,10 +26,10 @@ fn set_up() -> Result<Option<TestFleet>> {
         let mut command = Command::new("ssh-keygen");
         match command.args(["-q", "-t", "ed25519", "-N", "", "-f", key]).current_dir(fixture.dir()).status() {
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                skipped("this machine has no ssh-keygen");
+                report_skip("this machine has no ssh-keygen");
                 return Ok(None);
             }
-            ended => ensure!(ended?.success(), "make a key"),
+            status => ensure!(status?.success(), "make a key"),
         }
     }
     let public = |file| fs::read_to_string(fixture.dir().join(file));
@@ -48,7 +49,7 @@ fn require_signatures(fixture: &TestFleet, host: usize) -> Result<AgentCommand> 
     Ok(daemon)
 }
 
-fn sign(fixture: &TestFleet, target: &str, key: &str) -> String {
+fn sign_command(fixture: &TestFleet, target: &str, key: &str) -> String {
     format!("sign {target} --key {}", fixture.dir().join(key).display())
 }
 
@@ -66,40 +67,40 @@ async fn push_needs_two_signatures_but_reboot_does_not() -> Result<()> {
     let Some(mut fixture) = set_up()? else { return Ok(()) };
     let mut daemon = require_signatures(&fixture, 0)?;
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     let push = fixture.push(&fixture.release(&Recipe::good("release-1"))?, policy()).await?;
     wait_for_unsigned_hold(&mut fixture, "0 of 2 people signed").await?;
     let rollout = format!("r{} --yes", push.rollout);
     let ip = fixture.fleet.agents[0].address.ip();
 
-    let (code, output) = run_cli(&fixture, &[0], &sign(&fixture, "--service web", "bob")).await?;
+    let (code, output) = run_cli(&fixture, &[0], &sign_command(&fixture, "--service web", "bob")).await?;
     assert!(
         code == 64 && output.contains("cluster demo\n  service web\n  release dir-"),
         "not confirmed: {output}"
     );
-    let (code, output) = run_cli(&fixture, &[0], &sign(&fixture, &rollout, "eve")).await?;
+    let (code, output) = run_cli(&fixture, &[0], &sign_command(&fixture, &rollout, "eve")).await?;
     assert!(code == 5 && output.contains("not among the signers"), "{output}");
     let log = fs::read_to_string(&fixture.fleet.agents[0].log)?;
     assert!(log.contains(r#""result":"refused: h1 does not accept the signature"#), "{log}");
-    run_ok(&fixture, &[0], &sign(&fixture, &format!("{rollout} --content other"), "bob")).await?;
-    run_ok(&fixture, &[0], &sign(&fixture, &rollout, "ann")).await?;
+    run_ok(&fixture, &[0], &sign_command(&fixture, &format!("{rollout} --content other"), "bob")).await?;
+    run_ok(&fixture, &[0], &sign_command(&fixture, &rollout, "ann")).await?;
     wait_for_unsigned_hold(
         &mut fixture,
         "1 of 2 people signed (ann); a signature does not count: it is for other content",
     )
     .await?;
-    assert!(fixture.migrations_of("release-1") == 0 && answer(ip).await.is_err());
+    assert!(fixture.migration_count("release-1") == 0 && query_release(ip).await.is_err());
 
-    run_ok(&fixture, &[0], &sign(&fixture, &rollout, "bob")).await?;
-    assert_eq!(fixture.watch(&push).ended().await?.exit_code, 0);
-    assert_eq!(fixture.migrations_of("release-1"), 1);
+    run_ok(&fixture, &[0], &sign_command(&fixture, &rollout, "bob")).await?;
+    assert_eq!(fixture.watch(&push).wait_for_end().await?.exit_code, 0);
+    assert_eq!(fixture.migration_count("release-1"), 1);
     assert!(!daemon.check().await?.output.contains("signature"));
     daemon.environment.push(("PATH".into(), fixture.dir().display().to_string()));
     assert!(daemon.check().await?.output.contains("run ssh-keygen"));
 
     fs::remove_file(fixture.dir().join("signers"))?;
     fixture.reboot(0)?;
-    poll_until("the host serves again", async || answer(ip).await.ok()).await.map(drop)
+    poll_until("the host serves again", async || query_release(ip).await.ok()).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -107,20 +108,20 @@ async fn push_needs_two_signatures_but_reboot_does_not() -> Result<()> {
 async fn earlier_release_needs_signatures_only_on_new_host() -> Result<()> {
     let Some(mut fixture) = set_up()? else { return Ok(()) };
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     let first = fixture.serve(&Recipe::good("release-1")).await?.release.unwrap_or_default().id;
     fixture.serve(&Recipe::good("release-2")).await?;
     // This host has no signers yet, so it accepts eve's signature. The new host must reject it.
     let target = format!("{first} --yes");
-    run_ok(&fixture, &[0], &sign(&fixture, &target, "eve")).await?;
+    run_ok(&fixture, &[0], &sign_command(&fixture, &target, "eve")).await?;
 
     let output = require_signatures(&fixture, 0)?.check().await?.output;
     assert!(output.contains("a new host needs signatures"), "{output}");
     fixture.reboot(0)?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     run_ok(&fixture, &[0], "rollback --wait").await?;
 
-    run_ok(&fixture, &[0], &sign(&fixture, &target, "ann")).await?;
+    run_ok(&fixture, &[0], &sign_command(&fixture, &target, "ann")).await?;
     let new = fixture.fleet.add()?;
     require_signatures(&fixture, new)?;
     fixture.fleet.start(new)?;
@@ -129,9 +130,9 @@ async fn earlier_release_needs_signatures_only_on_new_host() -> Result<()> {
         "h2 needs more signatures: 1 of 2 people signed (ann); a signature does not count",
     )
     .await?;
-    assert!(answer(fixture.fleet.agents[new].address.ip()).await.is_err());
-    run_ok(&fixture, &[new], &sign(&fixture, &target, "bob")).await?;
-    fixture.all_on(&first).await.map(drop)
+    assert!(query_release(fixture.fleet.agents[new].address.ip()).await.is_err());
+    run_ok(&fixture, &[new], &sign_command(&fixture, &target, "bob")).await?;
+    fixture.wait_until_all_serve(&first).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -148,12 +149,12 @@ async fn signer_counts_once_and_unprotected_host_is_listed() -> Result<()> {
     fixture.fleet.add()?;
     ensure!(require_signatures(&fixture, 0)?.check().await?.output.contains("lets only 1 sign"));
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     tests::wait_for_output(&fixture, "status", "h2: runs unsigned releases of web").await?;
     let push = fixture.push(&fixture.release(&Recipe::good("release-1"))?, policy()).await?;
     wait_for_unsigned_hold(&mut fixture, "0 of 2").await?;
     for key in ["ann", "eve"] {
-        run_ok(&fixture, &[0], &sign(&fixture, &format!("r{} --yes", push.rollout), key)).await?;
+        run_ok(&fixture, &[0], &sign_command(&fixture, &format!("r{} --yes", push.rollout), key)).await?;
     }
     wait_for_unsigned_hold(&mut fixture, "ann@work is the same person as ann@home").await
 }
@@ -167,20 +168,21 @@ async fn passphrase_prompt_uses_terminal_despite_display() -> Result<()> {
     ensure!(protect.output()?.status.success());
     require_signatures(&fixture, 0)?;
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     let push = fixture.push(&fixture.release(&Recipe::good("release-1"))?, policy()).await?;
     wait_for_unsigned_hold(&mut fixture, "0 of 2 people signed").await?;
 
     // util-linux's `script` provides the terminal.
     let cli = fixture.fleet.cli();
     let mut script = tokio::process::Command::new("script");
-    let command_line = format!("\"$PROGRAM\" {}", sign(&fixture, &format!("r{}", push.rollout), "ann"));
+    let command_line =
+        format!("\"$PROGRAM\" {}", sign_command(&fixture, &format!("r{}", push.rollout), "ann"));
     script.args(["-q", "-e", "-c", &command_line, "/dev/null"]).env_clear().env("PATH", env::var("PATH")?);
     script.envs(cli.get_envs().filter_map(|(name, value)| Some((name, value?))));
     script.env("PROGRAM", cli.get_program()).env("DISPLAY", ":0");
     script.env("SSH_ASKPASS", fixture.dir().join("not-installed"));
     let mut child = script.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
-    let (mut keys, mut output) =
+    let (mut stdin, mut output) =
         child.stdin.take().zip(child.stdout.take()).context("missing stdin and stdout")?;
     let mut screen = Vec::new();
     for (prompt, reply) in [("type yes", "yes\n"), ("Enter passphrase", "open sesame\n")] {
@@ -188,7 +190,7 @@ async fn passphrase_prompt_uses_terminal_despite_display() -> Result<()> {
             let read = timeout(WAIT_TIMEOUT, output.read_buf(&mut screen)).await??;
             ensure!(read > 0, "no {prompt:?} in {}", String::from_utf8_lossy(&screen));
         }
-        keys.write_all(reply.as_bytes()).await?;
+        stdin.write_all(reply.as_bytes()).await?;
     }
     ensure!(timeout(WAIT_TIMEOUT, child.wait()).await??.success());
     wait_for_unsigned_hold(&mut fixture, "1 of 2 people signed (ann)").await
@@ -198,7 +200,7 @@ async fn passphrase_prompt_uses_terminal_despite_display() -> Result<()> {
 #[ignore = "needs ssh-keygen"]
 async fn ssh_keygen_crash_is_reported() -> Result<()> {
     let Some(mut fixture) = set_up()? else { return Ok(()) };
-    // Like OpenSSH 8.7, it crashes where it would find the signer.
+    // Like that of OpenSSH 8.7, this `ssh-keygen` crashes when `find-principals` finds a signer.
     let bin = fixture.dir().join("bin");
     let path = env::var("PATH")?;
     let script = format!(
@@ -215,11 +217,11 @@ async fn ssh_keygen_crash_is_reported() -> Result<()> {
 
     fixture.fleet.agents[0].environment.extend(daemon.environment);
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     let push = fixture.push(&fixture.release(&Recipe::good("release-1"))?, policy()).await?;
     wait_for_unsigned_hold(&mut fixture, "0 of 2 people signed").await?;
     let (code, output) =
-        run_cli(&fixture, &[0], &sign(&fixture, &format!("r{} --yes", push.rollout), "ann")).await?;
+        run_cli(&fixture, &[0], &sign_command(&fixture, &format!("r{} --yes", push.rollout), "ann")).await?;
     assert!(code == 5 && output.contains(reason), "{output}");
     Ok(())
 }
@@ -231,7 +233,7 @@ async fn joint_push_migrates_only_after_all_signatures() -> Result<()> {
     require_signatures(&fixture, 0)?
         .replace("[service.web]", "[service.worker]\ncommand = ['bin/worker', '600']\n[service.web]")?;
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     tests::wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL))
         .await?;
     let source = fixture.release(&Recipe::good("one"))?;
@@ -242,8 +244,9 @@ async fn joint_push_migrates_only_after_all_signatures() -> Result<()> {
     let status = fixture.fleet.status_of(0).await?;
     let rollout = web(&status).and_then(|web| web.active.as_ref()).context("missing rollout")?.id;
     for key in ["ann", "bob"] {
-        assert_eq!(fixture.migrations_of("one"), 0);
-        run_ok(&fixture, &[0], &sign(&fixture, &format!("r{rollout} --service web --yes"), key)).await?;
+        assert_eq!(fixture.migration_count("one"), 0);
+        run_ok(&fixture, &[0], &sign_command(&fixture, &format!("r{rollout} --service web --yes"), key))
+            .await?;
     }
-    poll_until("the migration has run", async || (fixture.migrations_of("one") == 1).then_some(())).await
+    poll_until("the migration has run", async || (fixture.migration_count("one") == 1).then_some(())).await
 }

@@ -5,23 +5,23 @@ use std::{fs, io::Write as _, os::unix::process::CommandExt as _, process::Comma
 use anyhow::{Context, Result};
 use rustix::process::Signal;
 use tests::{
-    AgentCommand, TestFleet, WAIT_TIMEOUT, expect_exit, poll_until, run_ok, skipped, wait_for_output,
+    AgentCommand, TestFleet, WAIT_TIMEOUT, expect_exit, poll_until, report_skip, run_ok, wait_for_output,
 };
 
-async fn start(mut fixture: TestFleet, web: &str) -> Result<TestFleet> {
+async fn start(mut fixture: TestFleet, web_config: &str) -> Result<TestFleet> {
     for agent in &fixture.fleet.agents {
         AgentCommand::new(fixture.agent_program(), &agent.config)
-            .replace("probe = { kind = \"http\", path = \"/healthz\" }", web)?;
+            .replace("probe = { kind = \"http\", path = \"/healthz\" }", web_config)?;
     }
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL)).await?;
     fixture.set_policy("").await?;
     Ok(fixture)
 }
 
 /// The command that pushes a new release.
-fn push(fixture: &TestFleet, services: &[&str], persistent: &str) -> Result<String> {
+fn push_command(fixture: &TestFleet, services: &[&str], persistent: &str) -> Result<String> {
     let root = fixture.dir().join(format!("{}-{persistent}", services[0]));
     let table =
         |name| format!("[service.{name}]\ncommand = ['sleep', '1000']\npersistent = ['{persistent}']\n");
@@ -34,7 +34,11 @@ fn push(fixture: &TestFleet, services: &[&str], persistent: &str) -> Result<Stri
 }
 
 /// Runs a command on a terminal, and declines any question.
-pub(crate) async fn decline(fixture: &TestFleet, arguments: &str, is_ci: bool) -> Result<Option<i32>> {
+pub(crate) async fn run_and_decline(
+    fixture: &TestFleet,
+    arguments: &str,
+    is_ci: bool,
+) -> Result<Option<i32>> {
     let pty = nix::pty::openpty(None, None)?;
     let mut terminal = fs::File::from(pty.master);
     terminal.write_all(b"no\n")?;
@@ -50,21 +54,24 @@ pub(crate) async fn decline(fixture: &TestFleet, arguments: &str, is_ci: bool) -
 #[tokio::test(flavor = "multi_thread")]
 async fn renamed_folder_prompts_and_hint_keeps_data() -> Result<()> {
     let fixture = start(TestFleet::headless(2, "")?, "").await?;
-    run_ok(&fixture, &[0], &push(&fixture, &["web"], "storage")?).await?;
-    let rename = push(&fixture, &["web"], "uploads")?;
+    run_ok(&fixture, &[0], &push_command(&fixture, &["web"], "storage")?).await?;
+    let rename = push_command(&fixture, &["web"], "uploads")?;
     let preview = rename.replace("--wait", "--dry-run");
-    assert!(!run_ok(&fixture, &[0], &preview).await?.contains("no longer see"), "it has no data");
+    assert!(
+        !run_ok(&fixture, &[0], &preview).await?.contains("no longer see"),
+        "an empty folder should cause no warning"
+    );
 
     let current = fixture.fleet.agents[1].state.join("current/web");
     fs::write(current.join("storage/photo"), "")?;
-    assert_eq!(decline(&fixture, &rename, false).await?, Some(5));
+    assert_eq!(run_and_decline(&fixture, &rename, false).await?, Some(5));
     let warning = expect_exit(&fixture, &[], 0, &preview, (0, "h2: web will no longer see")).await?;
     let hint = warning.split('`').find(|it| it.starts_with("ln ")).context("missing hint")?;
     assert!(Command::new("sh").args(["-c", hint]).status()?.success());
-    assert_eq!(decline(&fixture, &rename, false).await?, Some(0));
+    assert_eq!(run_and_decline(&fixture, &rename, false).await?, Some(0));
     assert!(current.join("uploads/photo").exists());
 
-    assert_eq!(decline(&fixture, &push(&fixture, &["web"], "other")?, true).await?, Some(0));
+    assert_eq!(run_and_decline(&fixture, &push_command(&fixture, &["web"], "other")?, true).await?, Some(0));
     wait_for_output(&fixture, "status", "data/web/storage").await.map(drop)
 }
 
@@ -76,14 +83,14 @@ async fn other_applications_need_readable_by() -> Result<()> {
     const BLOG: u32 = 61003;
     const CRON: u32 = 61004;
     if !rustix::process::geteuid().is_root() {
-        skipped("it needs root");
+        report_skip("it needs root");
         return Ok(());
     }
     let account = |id| format!("user = '{id}'\ngroup = '{id}'\n");
     let fixture =
         start(TestFleet::headless(1, &format!("[service.worker]\n{}", account(WORKER)))?, &account(WEB))
             .await?;
-    run_ok(&fixture, &[0], &push(&fixture, &["web", "worker"], "storage")?).await?;
+    run_ok(&fixture, &[0], &push_command(&fixture, &["web", "worker"], "storage")?).await?;
     run_ok(&fixture, &[0], "run --service web -- install -m 644 /dev/null storage/photo").await?;
     run_ok(&fixture, &[0], "run --service web -- chmod 755 storage/").await?;
     let agent = &fixture.fleet.agents[0];
@@ -104,10 +111,10 @@ async fn other_applications_need_readable_by() -> Result<()> {
     daemon.replace("[service.web]", &format!("[service.blog]\n{}[service.web]", account(BLOG)))?;
     fixture.fleet.signal(0, Signal::HUP)?;
     wait_for_output(&fixture, "secrets list", "blog has no secrets").await?;
-    run_ok(&fixture, &[0], &push(&fixture, &["blog"], "posts")?).await?;
+    run_ok(&fixture, &[0], &push_command(&fixture, &["blog"], "posts")?).await?;
     assert_eq!(readable(BLOG), 0);
-    // A common release in the past does not join the applications.
-    run_ok(&fixture, &[0], &push(&fixture, &["blog", "web"], "mistake")?).await?;
+    // Having once shared a release does not give two applications access to each other's files.
+    run_ok(&fixture, &[0], &push_command(&fixture, &["blog", "web"], "mistake")?).await?;
     run_ok(&fixture, &[0], "rollback web --wait").await?;
     assert_eq!([WEB, WORKER, CRON, BLOG].map(readable), [3, 3, 3, 0]);
 

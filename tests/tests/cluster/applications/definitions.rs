@@ -5,12 +5,13 @@ use std::{fs, net::TcpListener, os::unix::fs::PermissionsExt as _, path::Path};
 use anyhow::{Context, Result};
 use demo::{fleet::SERVICE_PORT, releases::Recipe};
 use tests::{
-    AgentCommand, TestFleet, answer_at, expect_exit, poll_until, run_ok, service_pid, wait_for_output,
+    AgentCommand, TestFleet, expect_exit, poll_until, query_release_at, run_ok, service_pid, wait_for_output,
 };
 
-const HEALTHY: &str = "probe = { kind = 'http', path = '/healthz' }";
-/// Passes only for the release whose variable and file agree.
-const OWN_PROBE: &str = "probe = { kind = 'command', command = ['sh', '-c', 'grep -qx $WHICH NAME'] }";
+const HTTP_PROBE: &str = "probe = { kind = 'http', path = '/healthz' }";
+/// A probe that passes only if the variable `WHICH` and the file `NAME` come from the same release.
+const SAME_RELEASE_PROBE: &str =
+    "probe = { kind = 'command', command = ['sh', '-c', 'grep -qx $WHICH NAME'] }";
 const WORKER: &str = "[service.worker]\ncommand = ['sleep', '1000']";
 
 /// Starts hosts that set neither port nor probe. `extra` is added to `[service.web]`. The last host also runs `worker`.
@@ -24,7 +25,7 @@ async fn start(mut fixture: TestFleet, extra: &str) -> Result<TestFleet> {
         }
     }
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL)).await?;
     wait_for_output(&fixture, "status", "worker").await?;
     fixture.set_policy("").await?;
@@ -33,22 +34,22 @@ async fn start(mut fixture: TestFleet, extra: &str) -> Result<TestFleet> {
     Ok(fixture)
 }
 
-/// A release without `bin/`, whose programs are named after it. `web` continues that service's table.
-fn release(fixture: &TestFleet, name: &str, web: &str) -> Result<String> {
+/// A release whose programs are in the folder `name`, not in `bin/`. `web_keys` is appended to `[service.web]`.
+fn release(fixture: &TestFleet, name: &str, web_keys: &str) -> Result<String> {
     let source = fixture.release(&Recipe::good(name))?;
     let root = Path::new(&source);
     fs::rename(root.join("bin"), root.join(name))?;
     let manifest = format!(
-        "version = 1\nmigrate = ['{name}/migrate']\n[service.web]\ncommand = ['{name}/serve']\nenvironment.WHICH = '{name}'\n{web}\n"
+        "version = 1\nmigrate = ['{name}/migrate']\n[service.web]\ncommand = ['{name}/serve']\nenvironment.WHICH = '{name}'\n{web_keys}\n"
     );
     fs::write(root.join("deployinator.toml"), manifest)?;
     Ok(source)
 }
 
 /// The id of the release that answers on this port of the first host.
-async fn served(fixture: &TestFleet, port: u16) -> Result<String> {
+async fn served_release(fixture: &TestFleet, port: u16) -> Result<String> {
     let answer = poll_until("the service answers", async || {
-        answer_at(fixture.fleet.agents[0].address.ip(), port).await.ok()
+        query_release_at(fixture.fleet.agents[0].address.ip(), port).await.ok()
     })
     .await?;
     Ok(answer.split_whitespace().find(|word| word.contains("dir-")).context("missing release id")?.to_owned())
@@ -57,14 +58,16 @@ async fn served(fixture: &TestFleet, port: u16) -> Result<String> {
 #[tokio::test(flavor = "multi_thread")]
 async fn port_and_probe_follow_rollout_reboot_and_rollback() -> Result<()> {
     let mut fixture = start(TestFleet::new(2).await?, "").await?;
-    let one = release(&fixture, "one", &format!("port = 8200\n{HEALTHY}\n{WORKER}"))?;
+    let one = release(&fixture, "one", &format!("port = 8200\n{HTTP_PROBE}\n{WORKER}"))?;
     run_ok(&fixture, &[0], &format!("push {one} --wait")).await?;
-    let first = served(&fixture, 8200).await?;
+    let first = served_release(&fixture, 8200).await?;
     let load = fixture.load()?;
     let two = release(
         &fixture,
         "two",
-        &format!("port = 8300\ninstances = 2\n{OWN_PROBE}\n{WORKER}\n[service.clock]\ncommand = ['true']"),
+        &format!(
+            "port = 8300\ninstances = 2\n{SAME_RELEASE_PROBE}\n{WORKER}\n[service.clock]\ncommand = ['true']"
+        ),
     )?;
     let preview = run_ok(&fixture, &[0], &format!("push {two} --dry-run")).await?;
     assert!(
@@ -72,20 +75,20 @@ async fn port_and_probe_follow_rollout_reboot_and_rollback() -> Result<()> {
         "{preview}"
     );
     run_ok(&fixture, &[0], &format!("push {two} --wait")).await?;
-    let second = served(&fixture, 8301).await?;
-    assert!(first != second && fixture.migrations_of("two") == 1);
+    let second = served_release(&fixture, 8301).await?;
+    assert!(first != second && fixture.migration_count("two") == 1);
 
-    // The release exits, so the host returns to the port and the probe of the last release.
-    let bad = release(&fixture, "bad", &format!("port = 8400\n{HEALTHY}\n{WORKER}"))?;
+    // This release exits at once, so the host reverts to the previous release, including its port and probe.
+    let bad = release(&fixture, "bad", &format!("port = 8400\n{HTTP_PROBE}\n{WORKER}"))?;
     fs::write(Path::new(&bad).join("bad/serve"), "#!/bin/sh\nexit 1\n")?;
     expect_exit(&fixture, &[], 0, &format!("push {bad} --wait"), (1, "rolled back")).await?;
-    assert_eq!((served(&fixture, 8301).await?, load.stop().await.failed), (second.clone(), 0));
+    assert_eq!((served_release(&fixture, 8301).await?, load.stop().await.failed), (second.clone(), 0));
 
     fixture.reboot(0)?;
-    assert_eq!(served(&fixture, 8301).await?, second);
-    fixture.fleet.formed().await?;
+    assert_eq!(served_release(&fixture, 8301).await?, second);
+    fixture.fleet.wait_until_formed().await?;
     run_ok(&fixture, &[1], "rollback --wait").await?;
-    assert_eq!(served(&fixture, 8200).await?, first);
+    assert_eq!(served_release(&fixture, 8200).await?, first);
     let worker = run_ok(&fixture, &[1], "run --service worker -- cat NAME").await?;
     assert_eq!(worker, "one\n");
     Ok(())
@@ -94,12 +97,12 @@ async fn port_and_probe_follow_rollout_reboot_and_rollback() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn each_process_uses_its_own_releases_probe() -> Result<()> {
-    for (host, web) in [("beside = 8210", ""), ("", "instances = 2\ninstances_at_once = 1")] {
-        let fixture = start(TestFleet::new(1).await?, host).await?;
+    for (host_config, web_keys) in [("beside = 8210", ""), ("", "instances = 2\ninstances_at_once = 1")] {
+        let fixture = start(TestFleet::new(1).await?, host_config).await?;
         let push = async |name: &str, code| {
             // Only this release has the probe's program.
             let probe = format!("probe = {{ kind = 'command', command = ['{name}/probe'] }}");
-            let source = release(&fixture, name, &format!("port = 8200\n{web}\n{probe}"))?;
+            let source = release(&fixture, name, &format!("port = 8200\n{web_keys}\n{probe}"))?;
             let script = Path::new(&source).join(name).join("probe");
             fs::write(
                 &script,
@@ -114,7 +117,7 @@ async fn each_process_uses_its_own_releases_probe() -> Result<()> {
         push("two", 0).await?;
         push("bad", 1).await?;
         run_ok(&fixture, &[0], "rollback --wait").await?;
-        assert_eq!(load.stop().await.failed, 0, "{host}{web}");
+        assert_eq!(load.stop().await.failed, 0, "{host_config}{web_keys}");
     }
     Ok(())
 }
@@ -123,7 +126,7 @@ async fn each_process_uses_its_own_releases_probe() -> Result<()> {
 #[ignore = "slow"]
 async fn bad_definitions_are_refused_before_a_host_changes() -> Result<()> {
     let fixture = start(TestFleet::new(1).await?, "beside = 8210").await?;
-    let good = release(&fixture, "good", &format!("port = 8200\n{HEALTHY}"))?;
+    let good = release(&fixture, "good", &format!("port = 8200\n{HTTP_PROBE}"))?;
     run_ok(&fixture, &[0], &format!("push {good} --wait")).await?;
     let agent = &fixture.fleet.agents[0];
     let pid = service_pid(&fixture.fleet.agents[0])?;
@@ -154,7 +157,7 @@ async fn bad_definitions_are_refused_before_a_host_changes() -> Result<()> {
         release(&fixture, "missing", "port = 8200\n[service.worker]\ncommand = ['no-such-program']")?;
     run_ok(&fixture, &[0], &format!("push {missing}")).await?;
     wait_for_output(&fixture, "status", "no-such-program, which is not in the release or in PATH").await?;
-    assert_eq!((service_pid(agent)?, fixture.migrations_of("missing")), (pid, 0));
+    assert_eq!((service_pid(agent)?, fixture.migration_count("missing")), (pid, 0));
     Ok(())
 }
 
@@ -162,9 +165,9 @@ async fn bad_definitions_are_refused_before_a_host_changes() -> Result<()> {
 #[ignore = "slow"]
 async fn host_settings_override_release_and_are_reported() -> Result<()> {
     let fixture = start(TestFleet::headless(2, "")?, "port = 8300").await?;
-    let one = release(&fixture, "one", &format!("port = 8200\n{HEALTHY}"))?;
+    let one = release(&fixture, "one", &format!("port = 8200\n{HTTP_PROBE}"))?;
     run_ok(&fixture, &[0], &format!("push {one} --wait")).await?;
-    served(&fixture, 8300).await?;
+    served_release(&fixture, 8300).await?;
     wait_for_output(&fixture, "status", "overrides the release's settings of web: port.").await?;
     let status = wait_for_output(&fixture, "status", "gives web other variables than h1 does").await?;
     assert!(!status.contains("DEMO_BIND"), "{status}");
@@ -175,7 +178,7 @@ async fn host_settings_override_release_and_are_reported() -> Result<()> {
 async fn service_writes_to_its_own_folders_only() -> Result<()> {
     let is_root = rustix::process::geteuid().is_root();
     let fixture = start(TestFleet::headless(1, "")?, if is_root { "user = 'nobody'" } else { "" }).await?;
-    let mut seen = Vec::new();
+    let mut file_counts = Vec::new();
     for name in ["one", "two"] {
         let source = release(&fixture, name, "writable = ['tmp']\npersistent = ['public/uploads']")?;
         let home = if is_root { "~/file" } else { "" };
@@ -183,14 +186,14 @@ async fn service_writes_to_its_own_folders_only() -> Result<()> {
         fs::write(Path::new(&source).join(name).join("migrate"), write)?;
         fs::write(Path::new(&source).join(name).join("serve"), "#!/bin/sh\nexec sleep 1000\n")?;
         run_ok(&fixture, &[0], &format!("push {source} --wait")).await?;
-        seen.push(
+        file_counts.push(
             run_ok(&fixture, &[0], "run --service web -- find tmp public/uploads/ -type f")
                 .await?
                 .lines()
                 .count(),
         );
     }
-    assert_eq!(seen, [2, 3]);
+    assert_eq!(file_counts, [2, 3]);
     assert!(fixture.fleet.agents[0].state.join("current/web/public/uploads/one").exists());
     if is_root {
         expect_exit(&fixture, &[], 0, "run --service web -- touch NAME", (1, "Permission denied")).await?;
@@ -205,7 +208,7 @@ async fn archives_upload_once_queue_and_promote() -> Result<()> {
     let prod = start(TestFleet::headless(1, "")?, "").await?;
     let gate = staging.dir().join("gate");
     for name in ["one", "two", "three"] {
-        let source = release(&staging, name, &format!("port = 8200\n{HEALTHY}\n{WORKER}"))?;
+        let source = release(&staging, name, &format!("port = 8200\n{HTTP_PROBE}\n{WORKER}"))?;
         fs::write(
             Path::new(&source).join(name).join("migrate"),
             format!("#!/bin/sh\ntouch {gate:?}.ran\nuntil [ -e {gate:?} ]; do sleep 0.1; done\n"),
@@ -233,7 +236,7 @@ async fn archives_upload_once_queue_and_promote() -> Result<()> {
     run_ok(&staging, &[0], "watch web --release three").await?;
     assert!(run_ok(&staging, &[0], "history worker").await?.contains("superseded"));
     run_ok(&prod, &[0], "push --from-fleet staging --wait").await?;
-    assert_eq!(served(&prod, 8200).await?, served(&staging, 8200).await?);
+    assert_eq!(served_release(&prod, 8200).await?, served_release(&staging, 8200).await?);
     assert!(run_ok(&prod, &[0], "history worker").await?.contains("three"));
     Ok(())
 }
@@ -245,29 +248,29 @@ async fn adding_and_dropping_a_worker_keeps_rollback_usable() -> Result<()> {
     let push = |name, worker| {
         anyhow::Ok(format!(
             "push {} --wait",
-            release(&fixture, name, &format!("port = 8200\n{HEALTHY}\n{worker}"))?
+            release(&fixture, name, &format!("port = 8200\n{HTTP_PROBE}\n{worker}"))?
         ))
     };
     run_ok(&fixture, &[0], &push("one", "")?).await?;
-    let first = served(&fixture, 8200).await?;
+    let first = served_release(&fixture, 8200).await?;
     run_ok(&fixture, &[0], &push("two", WORKER)?).await?;
     expect_exit(&fixture, &[], 0, "rollback --wait", (0, "worker has no earlier release")).await?;
-    assert_eq!(served(&fixture, 8200).await?, first);
+    assert_eq!(served_release(&fixture, 8200).await?, first);
 
     run_ok(&fixture, &[0], &push("three", WORKER)?).await?;
-    let third = served(&fixture, 8200).await?;
-    let without = push("four", "")?;
+    let third = served_release(&fixture, 8200).await?;
+    let push_without_worker = push("four", "")?;
     expect_exit(
         &fixture,
         &[],
         0,
-        &format!("{without} --service web --service worker"),
+        &format!("{push_without_worker} --service web --service worker"),
         (5, "has no [service.worker]"),
     )
     .await?;
-    expect_exit(&fixture, &[], 0, &without, (0, "no longer defines worker")).await?;
+    expect_exit(&fixture, &[], 0, &push_without_worker, (0, "no longer defines worker")).await?;
     run_ok(&fixture, &[0], "rollback --wait").await?;
-    assert_eq!(served(&fixture, 8200).await?, third);
+    assert_eq!(served_release(&fixture, 8200).await?, third);
     Ok(())
 }
 

@@ -3,7 +3,7 @@
 use std::{fs, path::Path};
 
 use anyhow::Result;
-use demo::releases::{Bad, Recipe};
+use demo::releases::{Defect, Recipe};
 use tests::{AgentCommand, TestFleet, expect_exit, run_ok, service_pid, wait_for_output};
 
 fn release(fixture: &TestFleet, recipe: &Recipe, manifest: &str) -> Result<String> {
@@ -15,25 +15,26 @@ fn release(fixture: &TestFleet, recipe: &Recipe, manifest: &str) -> Result<Strin
 #[tokio::test(flavor = "multi_thread")]
 async fn variables_and_current_link_follow_the_release() -> Result<()> {
     let fixture = TestFleet::formed(1).await?;
-    let seen = fixture.dir().join("seen");
+    let start_log = fixture.dir().join("seen");
     let link = fixture.fleet.agents[0].state.join("current/web");
-    let bad = Recipe { bad: Some(Bad::Exit), ..Recipe::good("bad") };
-    fixture.watch(&fixture.push(&fixture.release(&bad)?, tests::policy()).await?).ended().await?;
+    let bad = Recipe { bad: Some(Defect::Exit), ..Recipe::good("bad") };
+    fixture.watch(&fixture.push(&fixture.release(&bad)?, tests::policy()).await?).wait_for_end().await?;
     assert!(!link.is_symlink());
-    let first = format!("echo \"${{0##*/}} $A $B $PATH\" >> {seen:?}");
+    let prelude = format!("echo \"${{0##*/}} $A $B $PATH\" >> {start_log:?}");
     for name in ["one", "two"] {
         // The service is healthy only with the host's value of DEMO_BIND.
         let manifest = format!(
             "[environment]\nA = '{name}'\nB = 'any'\nPATH = '/bin'\nDEMO_BIND = 'invalid'\n[environment.demo]\nB = 'demo'\n[environment.other]\nB = 'other'"
         );
-        let source = release(&fixture, &Recipe { first: first.clone(), ..Recipe::good(name) }, &manifest)?;
-        fs::write(Path::new(&source).join("bin/migrate"), format!("#!/bin/sh\n{first}\n"))?;
+        let source =
+            release(&fixture, &Recipe { prelude: prelude.clone(), ..Recipe::good(name) }, &manifest)?;
+        fs::write(Path::new(&source).join("bin/migrate"), format!("#!/bin/sh\n{prelude}\n"))?;
         run_ok(&fixture, &[0], &format!("push {source} --wait")).await?;
         assert_eq!(fs::read_to_string(link.join("NAME"))?.trim(), name);
     }
     run_ok(&fixture, &[0], "rollback --wait").await?;
     let starts = ["migrate one", "serve one", "migrate two", "serve two", "serve one"];
-    assert_eq!(fs::read_to_string(seen)?, starts.map(|it| format!("{it} demo /bin\n")).concat());
+    assert_eq!(fs::read_to_string(start_log)?, starts.map(|it| format!("{it} demo /bin\n")).concat());
     assert_eq!(run_ok(&fixture, &[0], "run -- printenv A").await?, "one\n");
     assert_eq!(fs::read_to_string(link.join("NAME"))?, "one\n");
     Ok(())
@@ -47,7 +48,7 @@ async fn invalid_manifest_does_not_stop_the_service() -> Result<()> {
     let source = release(&fixture, &Recipe::good("two"), "[environment]\nPORT = '1'")?;
     let refusal = "deployinator.toml: variable \"PORT\" is set by Deployinator";
     expect_exit(&fixture, &[], 0, &format!("push {source}"), (5, refusal)).await?;
-    assert_eq!((service_pid(&fixture.fleet.agents[0])?, fixture.migrations_of("two")), (pid, 0));
+    assert_eq!((service_pid(&fixture.fleet.agents[0])?, fixture.migration_count("two")), (pid, 0));
     Ok(())
 }
 
@@ -59,11 +60,11 @@ async fn command_replaces_bin_serve_and_is_validated() -> Result<()> {
         let daemon = AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[0].config);
         daemon.replace("[service.web]", &format!("[service.web]\nsocket = '{socket}'"))?;
         fixture.fleet.start_all()?;
-        fixture.fleet.formed().await?;
+        fixture.fleet.wait_until_formed().await?;
         fixture.serve(&Recipe::good("one")).await?;
-        let seen = fixture.dir().join("seen");
-        let first = format!("printf '%s,' \"${{0##*/}}\" \"$@\" > {seen:?}");
-        let source = fixture.release(&Recipe { first, ..Recipe::good("two") })?;
+        let arguments_file = fixture.dir().join("seen");
+        let prelude = format!("printf '%s,' \"${{0##*/}}\" \"$@\" > {arguments_file:?}");
+        let source = fixture.release(&Recipe { prelude, ..Recipe::good("two") })?;
         fs::copy(format!("{source}/bin/serve"), format!("{source}/bin/worker"))?;
         expect_exit(&fixture, &[], 0, &format!("push {source} --wait"), (0, "completed")).await?;
         daemon.replace("[service.web]", "[service.web]\ncommand = ['bin/typo', 'a b', '', '$PORT']")?;
@@ -71,7 +72,7 @@ async fn command_replaces_bin_serve_and_is_validated() -> Result<()> {
         daemon.replace("bin/typo", "bin/worker")?;
         wait_for_output(&fixture, "status", "at its next change: command").await?;
         run_ok(&fixture, &[0], "restart --wait").await?;
-        assert_eq!(fs::read_to_string(seen)?, "worker,a b,,$PORT,");
+        assert_eq!(fs::read_to_string(arguments_file)?, "worker,a b,,$PORT,");
 
         let pid = service_pid(&fixture.fleet.agents[0])?;
         run_ok(&fixture, &[0], "rollback").await?;

@@ -24,11 +24,11 @@ const WAIT: &str = "until [ -e $TEST_DIR/finish ]; do sleep 0.1; done";
 
 async fn start(mut fixture: TestFleet) -> Result<TestFleet> {
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL)).await?;
     let hosts = fixture.fleet.agents.len();
     poll_until("all hosts vote", async || {
-        tests::show(&fixture, 0).await.ok().filter(|it| it.voters.len() == hosts)
+        tests::cluster_show(&fixture, 0).await.ok().filter(|it| it.voters.len() == hosts)
     })
     .await?;
     fixture.set_policy("").await?;
@@ -57,7 +57,7 @@ fn starts(fixture: &TestFleet) -> Vec<String> {
     fs::read_to_string(fixture.dir().join("starts")).unwrap_or_default().lines().map(str::to_owned).collect()
 }
 
-/// Waits longer than `within`, because due times are a minute apart.
+/// Waits longer than `poll_until`, because due times are a minute apart.
 async fn wait_for_starts(fixture: &TestFleet, count: usize) -> Result<()> {
     let started = async {
         while starts(fixture).len() < count {
@@ -67,7 +67,7 @@ async fn wait_for_starts(fixture: &TestFleet, count: usize) -> Result<()> {
     timeout(Duration::from_secs(100), started).await.with_context(|| format!("wait for start {count}"))
 }
 
-fn finish(fixture: &TestFleet) -> Result<()> {
+fn let_job_finish(fixture: &TestFleet) -> Result<()> {
     Ok(fs::write(fixture.dir().join("finish"), "")?)
 }
 
@@ -76,7 +76,7 @@ async fn detach(fixture: &TestFleet, host: &str) -> Result<String> {
     let before = starts(fixture).len();
     let output = run_ok(fixture, &[0], &format!("run --job report --detach --host {host}")).await?;
     wait_for_starts(fixture, before + 1).await?;
-    Ok(output.lines().next().context("an id")?.to_owned())
+    Ok(output.lines().next().context("missing run id")?.to_owned())
 }
 
 fn runs_dir(fixture: &TestFleet) -> PathBuf {
@@ -84,18 +84,18 @@ fn runs_dir(fixture: &TestFleet) -> PathBuf {
 }
 
 /// The first host's record of a run.
-fn record(fixture: &TestFleet, run: &str) -> Option<Value> {
+fn run_record(fixture: &TestFleet, run: &str) -> Option<Value> {
     serde_json::from_slice(&fs::read(runs_dir(fixture).join(run).join("run.json")).ok()?).ok()
 }
 
-/// Waits until the fleet has the run's result, and checks that `status` describes it with `words`.
-async fn expect_result(fixture: &TestFleet, run: &str, words: &str) -> Result<()> {
+/// Waits until the fleet has the run's result, and checks that the output of `status` contains `expected`.
+async fn assert_run_result(fixture: &TestFleet, run: &str, expected: &str) -> Result<()> {
     let has_result = |status: &api::v1::StatusResponse| {
         let job = tests::web(status).and_then(|web| web.jobs.first());
         job.is_some_and(|job| job.lock.is_none() && job.last.as_ref().is_some_and(|last| last.run == run))
     };
     fixture.wait_at(0, "the run has a result", has_result).await?;
-    expect_exit(fixture, &[], 0, "status", (0, words)).await.map(drop)
+    expect_exit(fixture, &[], 0, "status", (0, expected)).await.map(drop)
 }
 
 fn configure(fixture: &TestFleet, host: usize, old: &str, new: &str) -> Result<()> {
@@ -111,8 +111,8 @@ async fn manual_run_takes_the_lock_and_keeps_output() -> Result<()> {
     let run = detach(&fixture, "h1").await?;
     expect_exit(&fixture, &[], 0, "run --job report", (5, "still running")).await?;
     wait_for_output(&fixture, "locks list", "report").await?;
-    finish(&fixture)?;
-    expect_result(&fixture, &run, "succeeded").await?;
+    let_job_finish(&fixture)?;
+    assert_run_result(&fixture, &run, "succeeded").await?;
     expect_exit(&fixture, &[], 0, &format!("runs logs {run}"), (0, "output of report")).await?;
     expect_exit(&fixture, &[], 0, "run --job report", (0, "output of report")).await?;
     assert_eq!(starts(&fixture).len(), 2);
@@ -123,7 +123,7 @@ async fn manual_run_takes_the_lock_and_keeps_output() -> Result<()> {
 #[ignore = "slow"]
 async fn job_runs_once_per_due_time_through_failover_and_rollout() -> Result<()> {
     let mut fixture = TestFleet::headless(3, "")?;
-    // The agents' next minute begins in 20 seconds.
+    // Skew the agents' clocks so that their next minute begins in 20 seconds.
     let second = i64::try_from(SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs() % 60)?;
     for agent in &mut fixture.fleet.agents {
         agent.environment.push(("DEPLOYINATOR_WRONG_CLOCK_MS".into(), ((40 - second) * 1000).to_string()));
@@ -132,7 +132,7 @@ async fn job_runs_once_per_due_time_through_failover_and_rollout() -> Result<()>
     deploy(&fixture, "one", EVERY_MINUTE, WAIT).await?;
     wait_for_starts(&fixture, 1).await?;
 
-    // The first due time is running, and the second comes while the canary has the new release.
+    // The first scheduled run is still going, and the second is due while the canary has the new release.
     fixture.set_policy("[[gate]]\nname = 'review'\nat = 'wave'\napprovals = 1\nself_approval = true").await?;
     let push = format!("push {} --until held", release(&fixture, "two", EVERY_MINUTE, "")?);
     expect_exit(&fixture, &[], 0, &push, (3, "review")).await?;
@@ -141,9 +141,9 @@ async fn job_runs_once_per_due_time_through_failover_and_rollout() -> Result<()>
         let leader = fixture.leader().await?;
         fixture.fleet.kill(leader)?;
         fixture.wait_for_new_leader(leader).await?;
-        finish(&fixture)?;
+        let_job_finish(&fixture)?;
         fixture.fleet.start(leader)?;
-        fixture.fleet.formed().await?;
+        fixture.fleet.wait_until_formed().await?;
     }
     let approve = format!("approve r{}", fixture.wait_for_hold("gate_approval").await?.rollout());
     run_ok(&fixture, &[0], &approve).await?;
@@ -160,29 +160,31 @@ async fn job_runs_once_per_due_time_through_failover_and_rollout() -> Result<()>
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn timeout_holds_without_agent_or_keeper() -> Result<()> {
+async fn timeout_is_enforced_without_agent_or_keeper() -> Result<()> {
     let mut fixture = start(TestFleet::headless(1, "")?).await?;
     deploy(&fixture, "one", &format!("{RARELY}\ntimeout = '5s'"), "sleep 600 & wait").await?;
     let run = detach(&fixture, "h1").await?;
     fixture.fleet.kill(0)?;
-    let ended =
-        poll_until("the job times out", async || record(&fixture, &run).filter(|it| it["timed_out"] == true))
-            .await?;
+    let ended = poll_until("the job times out", async || {
+        run_record(&fixture, &run).filter(|it| it["timed_out"] == true)
+    })
+    .await?;
     assert!(ended["duration"]["secs"].as_u64() >= Some(5), "{ended}");
     fixture.fleet.start(0)?;
-    expect_result(&fixture, &run, "timed out").await?;
+    assert_run_result(&fixture, &run, "timed out").await?;
 
-    // Only `sleep` survives, and no record names it.
+    // Kill the run's keeper and shell. The timeout must still end their child `sleep`, whose pid is not recorded.
     let run = detach(&fixture, "h1").await?;
-    let pid_of = |key: &str| Pid::from_raw(record(&fixture, &run)?[key]["pid"].as_i64()?.try_into().ok()?);
+    let pid_of =
+        |key: &str| Pid::from_raw(run_record(&fixture, &run)?[key]["pid"].as_i64()?.try_into().ok()?);
     let shell = poll_until("the command is recorded", async || pid_of("process")).await?;
     let children = format!("/proc/{0}/task/{0}/children", shell.as_raw_nonzero());
     let child =
         poll_until("sleep runs", async || fs::read_to_string(&children).ok().filter(|it| !it.is_empty()))
             .await?;
-    signal(pid_of("keeper").context("a keeper")?, Signal::KILL)?;
+    signal(pid_of("keeper").context("missing keeper pid")?, Signal::KILL)?;
     signal(shell, Signal::KILL)?;
-    expect_result(&fixture, &run, "timed out").await?;
+    assert_run_result(&fixture, &run, "timed out").await?;
     assert!(fs::read_link(format!("/proc/{}/exe", child.trim())).is_err());
     Ok(())
 }
@@ -190,18 +192,18 @@ async fn timeout_holds_without_agent_or_keeper() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn repeated_failure_notifies_once() -> Result<()> {
-    let receiver = Receiver::up(|_, _| Some(200))?;
-    let fixture = start(TestFleet::headless(1, &receiver.webhook("team"))?).await?;
+    let receiver = Receiver::spawn(|_, _| Some(200))?;
+    let fixture = start(TestFleet::headless(1, &receiver.webhook_config("team"))?).await?;
     deploy(&fixture, "one", RARELY, "exit 7").await?;
     for _ in 0..3 {
         let run = detach(&fixture, "h1").await?;
-        expect_result(&fixture, &run, "exit code 7").await?;
+        assert_run_result(&fixture, &run, "exit code 7").await?;
         receiver.wait_for_message("needs_person").await?;
     }
-    // Messages arrive in order, so this one follows any about the job.
+    // Notifications arrive in order. Once the one about this rollout is here, all those about the job have arrived.
     let pushed = fixture.serve(&Recipe::good("two")).await?;
-    receiver.wait_for_message(&pushed.release.context("a release")?.id).await?;
-    let messages = receiver.distinct();
+    receiver.wait_for_message(&pushed.release.context("missing release")?.id).await?;
+    let messages = receiver.distinct_bodies();
     let failures = messages.iter().filter(|it| it["type"].to_string().contains("needs_person"));
     assert_eq!(failures.count(), 1, "{messages:#?}");
     Ok(())
@@ -231,14 +233,14 @@ async fn lost_host_keeps_the_lock_until_break_or_reboot() -> Result<()> {
     deploy(&fixture, "one", RARELY, WAIT).await?;
     let run = detach(&fixture, "h2").await?;
     fixture.reboot(1)?;
-    expect_result(&fixture, &run, "rebooted").await?;
+    assert_run_result(&fixture, &run, "rebooted").await?;
 
     detach(&fixture, "h3").await?;
     fixture.power_off(2)?;
     wait_for_output(&fixture, "status", "locks break").await?;
     expect_exit(&fixture, &[], 0, "run --job report", (5, "still running on h3")).await?;
     run_ok(&fixture, &[0], "locks break --job report --reason lost --yes").await?;
-    finish(&fixture)?;
+    let_job_finish(&fixture)?;
     run_ok(&fixture, &[0], "run --job report").await?;
     assert_eq!(starts(&fixture).len(), 3);
     Ok(())
@@ -253,10 +255,10 @@ async fn downtime_waits_for_running_job() -> Result<()> {
     let push = format!("push {} --downtime", release(&fixture, "two", RARELY, "")?);
     run_ok(&fixture, &[0], &push).await?;
     wait_for_output(&fixture, "status", "the job report of web is running on h1").await?;
-    assert_eq!(fixture.migrations_of("two"), 0);
+    assert_eq!(fixture.migration_count("two"), 0);
     run_ok(&fixture, &[0], &format!("runs stop {run}")).await?;
-    expect_result(&fixture, &run, "stopped").await?;
-    poll_until("the migration runs", async || (fixture.migrations_of("two") == 1).then_some(())).await
+    assert_run_result(&fixture, &run, "stopped").await?;
+    poll_until("the migration runs", async || (fixture.migration_count("two") == 1).then_some(())).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -268,8 +270,8 @@ async fn frequent_job_evicts_only_its_own_runs() -> Result<()> {
     for _ in 0..35 {
         run_ok(&fixture, &[0], "run --job often").await?;
     }
-    assert!(record(&fixture, &rare).is_some());
-    // Room is made before each start, so the last run comes on top of 32.
+    assert!(run_record(&fixture, &rare).is_some());
+    // Old runs are pruned to 32 before each start, so the frequent job ends up with 33.
     assert_eq!(fs::read_dir(runs_dir(&fixture))?.count(), 1 + 33);
     Ok(())
 }
@@ -280,14 +282,14 @@ async fn recovered_cluster_restores_the_lock() -> Result<()> {
     let mut fixture = start(TestFleet::headless(3, "")?).await?;
     deploy(&fixture, "one", RARELY, WAIT).await?;
     let run = detach(&fixture, "h1").await?;
-    let old = tests::show(&fixture, 0).await?.cluster;
-    fixture.fleet.lose(1)?;
-    fixture.fleet.lose(2)?;
+    let old = tests::cluster_show(&fixture, 0).await?.cluster;
+    fixture.fleet.destroy_host(1)?;
+    fixture.fleet.destroy_host(2)?;
     wait_for_output(&fixture, "cluster recover --lost h2 h3 --reason fire --yes", "was rebuilt on").await?;
     wait_for_new_cluster(&fixture, 0, &old).await?;
     wait_for_output(&fixture, "run --job report --detach", "still running on h1").await?;
-    finish(&fixture)?;
-    expect_result(&fixture, &run, "succeeded").await?;
+    let_job_finish(&fixture)?;
+    assert_run_result(&fixture, &run, "succeeded").await?;
     assert_eq!(starts(&fixture).len(), 1);
     Ok(())
 }
@@ -305,6 +307,6 @@ async fn running_job_blocks_removal_but_not_a_preview() -> Result<()> {
     let preview = run_ok(&fixture, &[0], &format!("push {daily} --downtime --dry-run")).await?;
     assert!(preview.contains("job report of web: changed"), "{preview}");
     assert_eq!(preview.matches("03:17:00").count(), 3, "{preview}");
-    finish(&fixture)?;
-    expect_result(&fixture, &run, "succeeded").await
+    let_job_finish(&fixture)?;
+    assert_run_result(&fixture, &run, "succeeded").await
 }

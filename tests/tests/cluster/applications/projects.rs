@@ -7,7 +7,8 @@ use demo::programs::Released;
 use tests::{AgentCommand, TestFleet, run_ok, wait_for_output};
 use tokio::process::Command;
 
-const BOTH: &str = "[service.one]\ncommand = ['sleep', '1000']\n[service.two]\ncommand = ['sleep', '1000']";
+const TWO_SERVICES: &str =
+    "[service.one]\ncommand = ['sleep', '1000']\n[service.two]\ncommand = ['sleep', '1000']";
 const POLICY: &str = "soak = '100ms'\n";
 
 /// One host with the services `one` and `two`, and with `web`, which is in no project.
@@ -17,7 +18,7 @@ async fn start(release: Option<Released>) -> Result<TestFleet> {
         .replace("[service.web]", "[service.one]\n[service.two]\n[service.web]")?;
     fixture.fleet.agents[0].program = release.map(Released::agent).transpose()?;
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     let level = release.map_or(model::fleet::SUPPORTED_LEVEL, |release| release.level);
     wait_for_output(&fixture, "cluster show", &format!("level {level}")).await?;
     wait_for_output(&fixture, "status", "two").await?;
@@ -34,7 +35,10 @@ impl<'a> Project<'a> {
     fn new(fixture: &'a TestFleet, folder: &'static str, keys: &str) -> Result<Self> {
         let root = fixture.dir().join(folder);
         fs::create_dir(&root)?;
-        fs::write(root.join("deployinator.toml"), format!("# {folder}\nversion = 1\n{keys}\n{BOTH}"))?;
+        fs::write(
+            root.join("deployinator.toml"),
+            format!("# {folder}\nversion = 1\n{keys}\n{TWO_SERVICES}"),
+        )?;
         Ok(Self { fixture, folder })
     }
 
@@ -46,7 +50,7 @@ impl<'a> Project<'a> {
         command
     }
 
-    async fn expect(&self, arguments: &str, code: i32, expected: &[&str]) -> Result<String> {
+    async fn assert_exit(&self, arguments: &str, code: i32, expected: &[&str]) -> Result<String> {
         let output = tokio::time::timeout(tests::WAIT_TIMEOUT, self.command(arguments).output()).await??;
         let text = String::from_utf8([output.stdout, output.stderr].concat())?;
         ensure!(
@@ -58,7 +62,7 @@ impl<'a> Project<'a> {
     }
 
     async fn deploy(&self) -> Result<String> {
-        self.expect("push . --policy ../quick.toml --wait", 0, &[]).await
+        self.assert_exit("push . --policy ../quick.toml --wait", 0, &[]).await
     }
 }
 
@@ -82,15 +86,17 @@ async fn other_application_is_refused_until_renamed() -> Result<()> {
         "logs",
         "hosts drain h1 --service one",
     ] {
-        wiki.expect(command, 5, &refusal).await?;
+        wiki.assert_exit(command, 5, &refusal).await?;
     }
-    Project::new(&fixture, "broken", "name = 'wiki'\noops")?.expect("restart one", 5, &refusal[..1]).await?;
-    wiki.expect("push ../shop one --dry-run", 0, &[]).await?;
+    Project::new(&fixture, "broken", "name = 'wiki'\noops")?
+        .assert_exit("restart one", 5, &refusal[..1])
+        .await?;
+    wiki.assert_exit("push ../shop one --dry-run", 0, &[]).await?;
 
-    wiki.expect("push . --rename-from shop --wait", 0, &[]).await?;
-    shop.expect("restart", 5, &["belongs to the application wiki"]).await?;
-    wiki.expect("rollback --wait", 0, &["is named shop again"]).await?;
-    shop.expect("restart", 0, &[]).await.map(drop)
+    wiki.assert_exit("push . --rename-from shop --wait", 0, &[]).await?;
+    shop.assert_exit("restart", 5, &["belongs to the application wiki"]).await?;
+    wiki.assert_exit("rollback --wait", 0, &["is named shop again"]).await?;
+    shop.assert_exit("restart", 0, &[]).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -99,8 +105,8 @@ async fn first_application_name_prompts_or_warns() -> Result<()> {
     Project::new(&fixture, "unnamed", "")?.deploy().await?;
     let shop = Project::new(&fixture, "shop", "name = 'shop'")?;
     let push = format!("push {}", fixture.dir().join("shop").display());
-    assert_eq!(crate::applications::data::decline(&fixture, &push, false).await?, Some(5));
-    shop.expect("push .", 0, &["one has a release without an application name"]).await.map(drop)
+    assert_eq!(crate::applications::data::run_and_decline(&fixture, &push, false).await?, Some(5));
+    shop.assert_exit("push .", 0, &["one has a release without an application name"]).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -108,47 +114,47 @@ async fn commands_use_the_projects_services() -> Result<()> {
     let fixture = start(None).await?;
     let shop = Project::new(&fixture, "shop", "name = 'shop'")?;
     shop.deploy().await?;
-    shop.expect("restart --wait", 0, &[]).await?;
-    let history = shop.expect("history", 0, &[" one ", " two "]).await?;
+    shop.assert_exit("restart --wait", 0, &[]).await?;
+    let history = shop.assert_exit("history", 0, &[" one ", " two "]).await?;
     assert_eq!(history.matches("restart").count(), 2, "{history}");
-    shop.expect("watch", 0, &["watching one", "watching two"]).await?;
-    shop.expect("logs", 0, &[]).await?;
-    shop.expect("run -- printenv DEPLOYINATOR_SERVICE", 0, &["one"]).await?;
-    let started = shop.expect("run two --detach -- echo hello", 0, &[]).await?;
+    shop.assert_exit("watch", 0, &["watching one", "watching two"]).await?;
+    shop.assert_exit("logs", 0, &[]).await?;
+    shop.assert_exit("run -- printenv DEPLOYINATOR_SERVICE", 0, &["one"]).await?;
+    let started = shop.assert_exit("run two --detach -- echo hello", 0, &[]).await?;
     let run = started.lines().next().unwrap_or_default();
-    shop.expect("runs list", 0, &[run]).await?;
-    shop.expect(&format!("runs logs {run} --follow"), 0, &["hello"]).await?;
-    shop.expect("stop --reason test", 64, &["stop one, two:"]).await?;
-    shop.expect("stop --reason test --yes --wait", 0, &["one is draining", "two is draining"]).await?;
-    shop.expect("start --wait", 0, &["one is starting", "two is starting"]).await.map(drop)
+    shop.assert_exit("runs list", 0, &[run]).await?;
+    shop.assert_exit(&format!("runs logs {run} --follow"), 0, &["hello"]).await?;
+    shop.assert_exit("stop --reason test", 64, &["stop one, two:"]).await?;
+    shop.assert_exit("stop --reason test --yes --wait", 0, &["one is draining", "two is draining"]).await?;
+    shop.assert_exit("start --wait", 0, &["one is starting", "two is starting"]).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn named_service_prints_the_rest_of_its_push() -> Result<()> {
+async fn command_for_one_service_suggests_others_of_the_push() -> Result<()> {
     let fixture = start(None).await?;
     Project::new(&fixture, "first", "")?.deploy().await?;
     let project = Project::new(&fixture, "second", "")?;
     let gate = "[[gate]]\nname = 'review'\nat = 'start'\napprovals = 1\nself_approval = true";
     fs::write(fixture.dir().join("gated.toml"), format!("{POLICY}{gate}"))?;
-    project.expect("policy set ../gated.toml", 0, &["of one", "of two"]).await?;
+    project.assert_exit("policy set ../gated.toml", 0, &["of one", "of two"]).await?;
     run_ok(&fixture, &[0], "freeze --reason test").await?;
-    project.expect("push .", 0, &[]).await?;
-    project.expect("abort", 0, &["all services of the push"]).await?;
-    project.expect("push .", 0, &[]).await?;
+    project.assert_exit("push .", 0, &[]).await?;
+    project.assert_exit("abort", 0, &["all services of the push"]).await?;
+    project.assert_exit("push .", 0, &[]).await?;
 
-    let paused = project.expect("pause one", 0, &["deployinator pause --service two"]).await?;
+    let paused = project.assert_exit("pause one", 0, &["deployinator pause --service two"]).await?;
     let rollout = paused.split(' ').nth(1).unwrap_or_default();
-    project.expect("pause", 0, &["of one", "of two"]).await?;
-    project.expect("resume", 0, &[]).await?;
+    project.assert_exit("pause", 0, &["of one", "of two"]).await?;
+    project.assert_exit("resume", 0, &[]).await?;
     project
-        .expect(&format!("approve {rollout} one"), 0, &[&format!("approve {rollout} --service two")])
+        .assert_exit(&format!("approve {rollout} one"), 0, &[&format!("approve {rollout} --service two")])
         .await?;
-    project.expect(&format!("approve {rollout}"), 0, &["of two"]).await?;
+    project.assert_exit(&format!("approve {rollout}"), 0, &["of two"]).await?;
     project
-        .expect("gate open freeze one --reason test --yes", 0, &["gate open freeze --service two"])
+        .assert_exit("gate open freeze one --reason test --yes", 0, &["gate open freeze --service two"])
         .await?;
-    project.expect("gate open freeze --reason test --yes", 0, &["of two"]).await?;
-    project.expect(&format!("watch {rollout}"), 0, &[]).await.map(drop)
+    project.assert_exit("gate open freeze --reason test --yes", 0, &["of two"]).await?;
+    project.assert_exit(&format!("watch {rollout}"), 0, &[]).await.map(drop)
 }
 
 tests::for_each_release!(from level 4: older_fleet_reports_the_unsupported_key);
@@ -157,7 +163,7 @@ async fn older_fleet_reports_the_unsupported_key(release: Released) -> Result<()
     let fixture = start(Some(release)).await?;
     let shop = Project::new(&fixture, "shop", "name = 'shop'")?;
     for command in ["push .", "push . --no-upload", "push . --dry-run"] {
-        shop.expect(command, 5, &["the key \"name\"", "upgrade all agents, or delete the key"]).await?;
+        shop.assert_exit(command, 5, &["the key \"name\"", "upgrade all agents, or delete the key"]).await?;
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! `remove`, in a fleet whose files the user edits.
+//! The `remove` command, in a fleet where the user edits the hosts' configuration files by hand.
 
 use std::{
     fs,

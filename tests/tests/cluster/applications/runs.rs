@@ -67,13 +67,13 @@ async fn run_forwards_streams_and_exit_code() -> Result<()> {
         endless.stdin(fs::File::open("/dev/zero")?);
         assert_eq!(timeout(WAIT_TIMEOUT, endless.output()).await??.status.code(), Some(code));
     }
-    for (arguments, end) in [
+    for (arguments, expected) in [
         ("run --detach -- bin/missing", (5, "bin/missing: No such file")),
         ("run --host h9 -- true", (5, "h9 is not a host of web")),
         ("runs logs h2.0", (5, "no such run")),
         ("runs list", (0, "exit code 42")),
     ] {
-        println!("{}", expect_exit(&fixture, &[], 0, arguments, end).await?);
+        println!("{}", expect_exit(&fixture, &[], 0, arguments, expected).await?);
     }
     Ok(())
 }
@@ -112,7 +112,7 @@ async fn detached_run_survives_restart_and_pins_release() -> Result<()> {
     AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[0].config)
         .replace("[store]", "[store]\nkeep_releases = 2")?;
     fixture.fleet.start(0)?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     fixture.serve(&Recipe::good("two")).await?;
     let newer = fs::read_link(&link)?;
     for name in ["three", "four", "five"] {
@@ -130,16 +130,16 @@ async fn detached_run_survives_restart_and_pins_release() -> Result<()> {
 #[ignore = "slow"]
 async fn stopped_or_unobserved_run_is_not_a_success() -> Result<()> {
     let (fixture, _) = TestFleet::serving(1).await?;
-    for end in [(130, "was stopped"), (69, "no recorded result")] {
+    for expected in [(130, "was stopped"), (69, "no recorded result")] {
         let id = detach(&fixture, "trap 'exit 0' TERM; echo $PPID is the keeper; sleep 600 & wait").await?;
         let output = wait_for_output(&fixture, &format!("runs logs {id}"), "is the keeper").await?;
-        if end.0 == 69 {
+        if expected.0 == 69 {
             let keeper = output.split(' ').next().context("missing pid")?;
             signal(Pid::from_raw(keeper.parse()?).context("missing pid")?, Signal::KILL)?;
             wait_for_exit(keeper).await?;
         }
         run_ok(&fixture, &[0], &format!("runs stop {id}")).await?;
-        expect_exit(&fixture, &[], 0, &format!("runs logs {id}"), end).await?;
+        expect_exit(&fixture, &[], 0, &format!("runs logs {id}"), expected).await?;
     }
     Ok(())
 }
@@ -149,7 +149,7 @@ async fn stopped_or_unobserved_run_is_not_a_success() -> Result<()> {
 async fn detached_output_is_limited() -> Result<()> {
     let mut fixture = TestFleet::with_service_config(1, "log_limit_bytes = 65536\n").await?;
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     fixture.serve(&Recipe::good("one")).await?;
     let id = detach(&fixture, "seq 200000").await?;
     wait_for_output(&fixture, "runs list", "exit code 0").await?;
@@ -195,11 +195,12 @@ async fn closed_stdout_ends_follow_but_not_the_command() -> Result<()> {
     let pid = first_line(&mut logs).await?;
     logs.stdout = None;
     assert_eq!(timeout(WAIT_TIMEOUT, logs.wait()).await??.code(), Some(1));
-    // It is still running, or this would fail.
+    // The detached command must still be running: signalling it would fail otherwise.
     signal(Pid::from_raw(pid.parse()?).context("missing pid")?, Signal::TERM)?;
     wait_for_exit(&pid).await?;
 
-    // An attached command finishes, as with `ssh`. It outlasts the time after which `runs logs` gives up.
+    // An attached command runs to its end although stdout is closed, as with `ssh`. It sleeps for longer than
+    // `runs logs` takes to give up on a closed stdout.
     let mut attached = shell(&fixture, &[], "echo $$; sleep 3").spawn()?;
     first_line(&mut attached).await?;
     attached.stdout = None;

@@ -10,21 +10,22 @@ use tests::{
     AgentCommand, TestFleet, WAIT_TIMEOUT, expect_exit, poll_until, run_ok, service_pid, wait_for_output, web,
 };
 
-/// Exits if the password is wrong. Its value is not spelled out, so that searches do not find it here.
+/// A release that exits if the password starts with `wrong`. The script omits the full value, so that the search for
+/// leaked values does not find it in the release.
 fn recipe(name: &str) -> Recipe {
-    let first = "echo \"starts with $PASSWORD\"; case $PASSWORD in wrong*) exit 3;; esac".into();
-    Recipe { first, ..Recipe::good(name) }
+    let prelude = "echo \"starts with $PASSWORD\"; case $PASSWORD in wrong*) exit 3;; esac".into();
+    Recipe { prelude, ..Recipe::good(name) }
 }
 
-async fn formed(mut fixture: TestFleet) -> Result<TestFleet> {
+async fn start_fleet(mut fixture: TestFleet) -> Result<TestFleet> {
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     wait_for_output(&fixture, "secrets list", "web has no secrets").await?;
     Ok(fixture)
 }
 
 /// The command that imports `text`.
-fn import(fixture: &TestFleet, text: &str, options: &str) -> Result<String> {
+fn import_command(fixture: &TestFleet, text: &str, options: &str) -> Result<String> {
     let file = fixture.dir().join("input.env");
     fs::write(&file, text)?;
     Ok(format!("secrets import {} {options}", file.display()).trim().to_owned())
@@ -40,7 +41,7 @@ async fn wait_for_password(fixture: &TestFleet, host: usize, password: &str) -> 
     poll_until(&format!("host {host} runs with {password}"), has_password).await
 }
 
-/// The files below `dir` that contain `marker`, apart from the input.
+/// The files below `dir` that contain `marker`, except for the imported `input.env` and staged releases.
 fn files_with(dir: &Path, marker: &str) -> Vec<String> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
@@ -60,11 +61,11 @@ fn files_with(dir: &Path, marker: &str) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_value_stops_at_canary_and_values_do_not_leak() -> Result<()> {
-    let mut fixture = formed(TestFleet::new(4).await?).await?;
+    let mut fixture = start_fleet(TestFleet::new(4).await?).await?;
     let mut output = run_ok(
         &fixture,
         &[0],
-        &import(&fixture, "\u{feff}export PASSWORD='marker-one'\r\nKEY=\"a\nb\"\n", "")?,
+        &import_command(&fixture, "\u{feff}export PASSWORD='marker-one'\r\nKEY=\"a\nb\"\n", "")?,
     )
     .await?;
     assert!(
@@ -73,18 +74,21 @@ async fn bad_value_stops_at_canary_and_values_do_not_leak() -> Result<()> {
     );
     let source = fixture.release(&recipe("one"))?;
     fs::write(format!("{source}/bin/migrate"), "#!/bin/sh\ntest -n \"$PASSWORD\"\n")?;
-    assert_eq!(fixture.watch(&fixture.push(&source, tests::policy()).await?).ended().await?.exit_code, 0);
+    assert_eq!(
+        fixture.watch(&fixture.push(&source, tests::policy()).await?).wait_for_end().await?.exit_code,
+        0
+    );
     let load = fixture.load()?;
     let listed = run_ok(&fixture, &[3], "secrets list").await?;
     let pids = fixture.pids().await?;
 
-    let wrong = import(&fixture, "PASSWORD=wrong-marker-two\nEXTRA=1", "--wait")?;
+    let wrong = import_command(&fixture, "PASSWORD=wrong-marker-two\nEXTRA=1", "--wait")?;
     output += &expect_exit(&fixture, &[], 3, &wrong, (1, "starts with [secret]")).await?;
     assert_eq!(fixture.pids().await?.iter().filter(|(host, pid)| pids[*host] != **pid).count(), 1);
     assert_eq!(run_ok(&fixture, &[3], "secrets list").await?, listed);
     wait_for_password(&fixture, 0, "marker-one").await?;
 
-    output += &run_ok(&fixture, &[1], &import(&fixture, "PASSWORD=marker-three", "--wait")?).await?;
+    output += &run_ok(&fixture, &[1], &import_command(&fixture, "PASSWORD=marker-three", "--wait")?).await?;
     assert_eq!(load.stop().await.failed, 0);
     assert_eq!(run_ok(&fixture, &[2], "run -- printenv KEY").await?, "a\nb\n");
     run_ok(&fixture, &[0], &format!("cluster backup --to {}", fixture.dir().join("backup").display()))
@@ -98,7 +102,7 @@ async fn bad_value_stops_at_canary_and_values_do_not_leak() -> Result<()> {
     };
     poll_until("the old values are deleted", is_deleted).await?;
     let mut files = files_with(fixture.dir(), "marker-three");
-    // The service prints the value.
+    // Ignore the service's own logs, because the service prints the password.
     files.retain(|file| !file.contains("/services/web/logs/"));
     assert!(
         files.len() == 8 && files.iter().all(|file| file.contains("/services/web/secrets/")),
@@ -110,10 +114,10 @@ async fn bad_value_stops_at_canary_and_values_do_not_leak() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn staged_value_survives_rollback_and_offline_reboot() -> Result<()> {
-    let mut fixture = formed(TestFleet::new(2).await?).await?;
+    let mut fixture = start_fleet(TestFleet::new(2).await?).await?;
     fixture.serve(&recipe("one")).await?;
-    run_ok(&fixture, &[0], &import(&fixture, "PASSWORD=first", "--wait")?).await?;
-    run_ok(&fixture, &[0], &import(&fixture, "PASSWORD=second", "--stage")?).await?;
+    run_ok(&fixture, &[0], &import_command(&fixture, "PASSWORD=first", "--wait")?).await?;
+    run_ok(&fixture, &[0], &import_command(&fixture, "PASSWORD=second", "--stage")?).await?;
     run_ok(&fixture, &[0], "restart --wait").await?;
     wait_for_password(&fixture, 1, "first").await?;
     let push = format!("push {} --wait", fixture.release(&recipe("two"))?);
@@ -122,8 +126,14 @@ async fn staged_value_survives_rollback_and_offline_reboot() -> Result<()> {
     wait_for_password(&fixture, 1, "second").await?;
 
     run_ok(&fixture, &[0], "stop --wait --reason move --yes").await?;
-    expect_exit(&fixture, &[], 0, &import(&fixture, "PASSWORD=third", "")?, (0, "nothing was restarted"))
-        .await?;
+    expect_exit(
+        &fixture,
+        &[],
+        0,
+        &import_command(&fixture, "PASSWORD=third", "")?,
+        (0, "nothing was restarted"),
+    )
+    .await?;
     assert_eq!(run_ok(&fixture, &[0], "run -- printenv PASSWORD").await?, "third\n");
     run_ok(&fixture, &[0], "start --wait").await?;
     fixture.power_off(0)?;
@@ -134,13 +144,13 @@ async fn staged_value_survives_rollback_and_offline_reboot() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn new_host_gets_secrets_only_after_grant() -> Result<()> {
-    let mut fixture = formed(TestFleet::headless(1, "[people]\nci.role = 'deployer'\n")?).await?;
-    let command = import(&fixture, "PASSWORD=marker-one", "")?;
+    let mut fixture = start_fleet(TestFleet::headless(1, "[people]\nci.role = 'deployer'\n")?).await?;
+    let command = import_command(&fixture, "PASSWORD=marker-one", "")?;
     expect_exit(&fixture, &fixture.person("ci")?, 0, &command, (5, "needs operator")).await?;
     run_ok(&fixture, &[0], &command).await?;
     fixture.serve(&recipe("one")).await?;
-    let new = fixture.fleet.add()?;
-    fixture.fleet.start(new)?;
+    let new_host = fixture.fleet.add()?;
+    fixture.fleet.start(new_host)?;
     wait_for_output(&fixture, "status", "deployinator secrets grant h2 --service web").await?;
 
     let stored = fs::read(fixture.fleet.agents[0].state.join("services/web/secrets/values.json"))?;
@@ -149,15 +159,15 @@ async fn new_host_gets_secrets_only_after_grant() -> Result<()> {
         stored["values"].as_object().and_then(|it| it.keys().next()).context("missing batch")?.clone();
     let values = vec![v1::SecretValue { batch, name: "PASSWORD".into(), value: String::new() }];
     let channel =
-        trust::connect_as(fixture.fleet.credentials_of(new)?, fixture.fleet.agents[0].address).await?;
+        trust::connect_as(fixture.fleet.credentials_of(new_host)?, fixture.fleet.agents[0].address).await?;
     let refused =
         TransferClient::new(channel).secrets(v1::SecretValues { service: "web".into(), values }).await;
     assert_eq!(refused.unwrap_err().code(), tonic::Code::PermissionDenied);
-    assert!(service_pid(&fixture.fleet.agents[new]).is_err());
-    assert_eq!(files_with(&fixture.fleet.agents[new].state, "marker-one"), [""; 0]);
+    assert!(service_pid(&fixture.fleet.agents[new_host]).is_err());
+    assert_eq!(files_with(&fixture.fleet.agents[new_host].state, "marker-one"), [""; 0]);
 
     run_ok(&fixture, &[0], "secrets grant h2").await?;
-    wait_for_password(&fixture, new, "marker-one").await?;
+    wait_for_password(&fixture, new_host, "marker-one").await?;
     expect_exit(&fixture, &[], 0, "secrets revoke h2", (0, "no longer trust it: PASSWORD")).await?;
 
     AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[0].config)
@@ -170,14 +180,14 @@ async fn new_host_gets_secrets_only_after_grant() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn host_that_missed_two_changes_catches_up() -> Result<()> {
-    let mut fixture = formed(TestFleet::new(3).await?).await?;
-    run_ok(&fixture, &[0], &import(&fixture, "PASSWORD=first", "")?).await?;
+    let mut fixture = start_fleet(TestFleet::new(3).await?).await?;
+    run_ok(&fixture, &[0], &import_command(&fixture, "PASSWORD=first", "")?).await?;
     fixture.serve(&recipe("one")).await?;
     run_ok(&fixture, &[0], "hosts exclude h3 --reason away --yes").await?;
     fixture.fleet.kill(2)?;
     wait_for_output(&fixture, "status", "unreachable").await?;
     for text in ["PASSWORD=second\nKEY=kept", "PASSWORD=third"] {
-        run_ok(&fixture, &[0], &import(&fixture, text, "--wait")?).await?;
+        run_ok(&fixture, &[0], &import_command(&fixture, text, "--wait")?).await?;
     }
     fixture.fleet.start(2)?;
     run_ok(&fixture, &[0], "hosts include h3").await?;
@@ -190,14 +200,14 @@ async fn host_that_missed_two_changes_catches_up() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn lost_secrets_block_start_until_set_again() -> Result<()> {
-    let mut fixture = formed(TestFleet::new(1).await?).await?;
-    let command = import(&fixture, "PASSWORD=first", "")?;
+    let mut fixture = start_fleet(TestFleet::new(1).await?).await?;
+    let command = import_command(&fixture, "PASSWORD=first", "")?;
     let backup = fixture.dir().join("backup");
     run_ok(&fixture, &[0], &command).await?;
     fixture.serve(&recipe("one")).await?;
     run_ok(&fixture, &[0], &format!("cluster backup --to {}", backup.display())).await?;
-    fixture.fleet.lose(0)?;
-    let mut fixture = formed(fixture).await?;
+    fixture.fleet.destroy_host(0)?;
+    let mut fixture = start_fleet(fixture).await?;
     run_ok(
         &fixture,
         &[0],
@@ -217,7 +227,7 @@ async fn lost_secrets_block_start_until_set_again() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn invalid_input_is_refused_and_not_echoed() -> Result<()> {
-    let fixture = formed(TestFleet::headless(1, "")?).await?;
+    let fixture = start_fleet(TestFleet::headless(1, "")?).await?;
     let many: String = (0..=200).map(|number| format!("K{number}=hunter2\n")).collect();
     let large = format!("A=hunter2{}", "x".repeat((64 << 10) - 6));
     for (text, error) in [
@@ -227,19 +237,19 @@ async fn invalid_input_is_refused_and_not_echoed() -> Result<()> {
         (&large, "64 KiB"),
     ] {
         assert!(
-            !expect_exit(&fixture, &[], 0, &import(&fixture, text, "")?, (5, error))
+            !expect_exit(&fixture, &[], 0, &import_command(&fixture, text, "")?, (5, error))
                 .await?
                 .contains("hunter2")
         );
     }
-    for (command, end) in [
+    for (command, expected) in [
         ("secrets set A=hunter2", (64, "cannot be an argument")),
         ("secrets set A hunter2", (64, "cannot be an argument")),
         ("secrets set A", (5, "it is empty")),
         ("secrets unset TYPO", (5, "TYPO is not set")),
         ("secrets list", (0, "web has no secrets")),
     ] {
-        assert!(!expect_exit(&fixture, &[], 0, command, end).await?.contains("hunter2"));
+        assert!(!expect_exit(&fixture, &[], 0, command, expected).await?.contains("hunter2"));
     }
     Ok(())
 }
@@ -252,8 +262,8 @@ async fn values_are_masked_in_probes_and_erased_from_runs() -> Result<()> {
         "{ kind = \"http\", path = \"/healthz\" }",
         "{ kind = 'command', command = ['sh', '-c', 'echo \"bad key: $KEY\"; test -z \"$KEY\"'] }",
     )?;
-    let fixture = formed(fixture).await?;
-    run_ok(&fixture, &[0], &import(&fixture, "PASSWORD=marker-one", "")?).await?;
+    let fixture = start_fleet(fixture).await?;
+    run_ok(&fixture, &[0], &import_command(&fixture, "PASSWORD=marker-one", "")?).await?;
     fixture.serve(&Recipe::good("one")).await?;
     run_ok(&fixture, &[0], "run --detach -- printenv PASSWORD").await?;
     let runs = fixture.fleet.agents[0].state.join("services/web/runs");
@@ -265,7 +275,7 @@ async fn values_are_masked_in_probes_and_erased_from_runs() -> Result<()> {
         &fixture,
         &[],
         0,
-        &import(&fixture, &format!("KEY={key}"), "--wait")?,
+        &import_command(&fixture, &format!("KEY={key}"), "--wait")?,
         (1, "bad key: [secret]"),
     )
     .await?;

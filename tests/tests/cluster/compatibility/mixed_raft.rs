@@ -1,4 +1,4 @@
-//! Raft between the current agents and those of earlier releases with TLS, in both directions.
+//! Raft between current agents and those of earlier releases that support TLS, with either version as the leader.
 //!
 //! Each test stops one of three voters, so that every quorum needs both releases.
 
@@ -7,10 +7,10 @@ use std::fs;
 use anyhow::{Context, Result};
 use api::v1;
 use demo::{fleet::SERVICE, programs::Released, releases::Recipe};
-use tests::{AgentCommand, TestFleet, by, client, poll_until, show};
+use tests::{AgentCommand, TestFleet, client, cluster_show, poll_until, test_operator};
 use tokio::task::JoinSet;
 
-/// Agents take a snapshot every 1,000 entries and keep the last 500, so this many purge the start of the log.
+/// Enough entries to get the start of the log purged: agents snapshot every 1,000 entries and keep the last 500.
 const ENTRIES_TO_PURGE: usize = 1200;
 /// Concurrent callers that fill the log.
 const CALLERS: usize = 8;
@@ -34,7 +34,7 @@ async fn old_cluster(release: Released) -> Result<(TestFleet, Hosts)> {
     for number in 0..3 {
         start(&mut fixture, number, Version::Old(release))?;
     }
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     fixture.serve(&Recipe::good("release-1")).await?;
     let leader = fixture.leader().await?;
     let follower = fixture.other_than(&[leader])?;
@@ -67,8 +67,9 @@ fn disable_elections(fixture: &TestFleet, number: usize) -> Result<()> {
 /// Waits until a quorum confirms that this host leads.
 async fn wait_until_leader(fixture: &TestFleet, number: usize) -> Result<()> {
     let host = &fixture.fleet.agents[number].host;
-    let confirmed = |shown: &v1::ClusterShowResponse| !shown.stale && shown.leader.as_ref() == Some(host);
-    poll_until(&format!("{host} leads"), async || show(fixture, number).await.ok().filter(confirmed))
+    let confirmed =
+        |cluster: &v1::ClusterShowResponse| !cluster.stale && cluster.leader.as_ref() == Some(host);
+    poll_until(&format!("{host} leads"), async || cluster_show(fixture, number).await.ok().filter(confirmed))
         .await
         .map(drop)
 }
@@ -76,8 +77,11 @@ async fn wait_until_leader(fixture: &TestFleet, number: usize) -> Result<()> {
 /// Commits at least `entries` log entries through one agent. Each adds an event.
 async fn commit(fixture: &TestFleet, number: usize, entries: usize) -> Result<()> {
     let agent = &fixture.fleet.agents[number];
-    let request =
-        v1::HostRequest { service: SERVICE.into(), host: agent.host.clone(), by: by("fill the log") };
+    let request = v1::HostRequest {
+        service: SERVICE.into(),
+        host: agent.host.clone(),
+        by: test_operator("fill the log"),
+    };
     let mut callers = JoinSet::new();
     for _ in 0..entries.min(CALLERS) {
         let mut client = client(agent.address).await?;
@@ -94,7 +98,7 @@ async fn commit(fixture: &TestFleet, number: usize, entries: usize) -> Result<()
 
 /// Waits until the follower has every event that the leader has now. A voter lists events from its own replica.
 async fn wait_for_catch_up(fixture: &TestFleet, follower: usize, leader: usize) -> Result<()> {
-    // Each release words the events in its own way, so only their identities are compared.
+    // The text of events differs between releases, so only their identities are compared.
     let events = async |number| -> Result<Vec<_>> {
         let events = fixture.events_at(number).await?;
         Ok(events.into_iter().map(|event| (event.cursor, event.at_ms, event.kind)).collect())
@@ -104,10 +108,11 @@ async fn wait_for_catch_up(fixture: &TestFleet, follower: usize, leader: usize) 
     poll_until("the follower catches up", has_all).await
 }
 
-/// Kills the leader, and has a `candidate` agent elected by the only other voter, which is a `voter` agent.
+/// Kills the leader, and makes an agent of version `candidate` win the election. It needs the vote of the only other
+/// running agent, whose version is `voter`.
 ///
-/// Returns the hosts by their new roles. The killed one is `other`.
-async fn elected(release: Released, candidate: Version, voter: Version) -> Result<(TestFleet, Hosts)> {
+/// Returns the hosts by their new roles. The killed leader is `other`.
+async fn force_election(release: Released, candidate: Version, voter: Version) -> Result<(TestFleet, Hosts)> {
     let (mut fixture, Hosts { leader, follower, other }) = old_cluster(release).await?;
     fixture.fleet.stop(follower).await?;
     start(&mut fixture, follower, candidate)?;
@@ -123,25 +128,27 @@ async fn elected(release: Released, candidate: Version, voter: Version) -> Resul
 
 async fn check_election_and_replication(
     release: Released,
-    leading: Version,
-    following: Version,
+    leader_version: Version,
+    follower_version: Version,
 ) -> Result<()> {
-    let (mut fixture, Hosts { leader, follower, other }) = elected(release, leading, following).await?;
+    let (mut fixture, Hosts { leader, follower, other }) =
+        force_election(release, leader_version, follower_version).await?;
     commit(&fixture, leader, 1).await?;
     wait_for_catch_up(&fixture, follower, leader).await?;
 
-    start(&mut fixture, other, leading)?;
+    start(&mut fixture, other, leader_version)?;
     wait_for_catch_up(&fixture, other, leader).await?;
     fixture.fleet.stop(follower).await?;
     commit(&fixture, leader, ENTRIES_TO_PURGE).await?;
-    // A leader postpones the purge of entries that it is trying to send. Its successor has purged them as a follower.
+    // Change the leader to force a snapshot transfer. This leader keeps the entries that it is still trying to send to
+    // the stopped follower, but its successor has already purged them.
     fixture.fleet.stop(leader).await?;
-    start(&mut fixture, follower, following)?;
+    start(&mut fixture, follower, follower_version)?;
     wait_until_leader(&fixture, other).await?;
     commit(&fixture, other, 1).await?;
     wait_for_catch_up(&fixture, follower, other).await?;
-    // The API does not show how a follower caught up. The new agent, at either end, logs it.
-    let (witness, line) = match leading {
+    // The API does not show whether a snapshot was used. The new agent logs that, as the sender or as the receiver.
+    let (witness, line) = match leader_version {
         Version::New => (other, "sent a snapshot"),
         Version::Old(_) => (follower, "received a snapshot"),
     };
@@ -153,7 +160,7 @@ async fn check_election_and_replication(
 
     // The follower restarts from the snapshot that it received.
     fixture.fleet.stop(follower).await?;
-    start(&mut fixture, follower, following)?;
+    start(&mut fixture, follower, follower_version)?;
     fixture.wait_at(follower, "a quorum is back", |status| !status.stale).await?;
     wait_for_catch_up(&fixture, follower, other).await
 }

@@ -7,11 +7,11 @@ use api::v1;
 use demo::releases::Recipe;
 use tests::{AgentCommand, TestFleet, client, poll_until, web};
 
-/// Agents wait 30 seconds for an unreachable host before they form a cluster without it.
+/// Longer than the 30 seconds that agents wait for an unreachable host before they form a cluster without it.
 const FORMING_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A fleet whose agents expect three hosts; none is started.
-async fn expecting_three(hosts: usize) -> Result<TestFleet> {
+async fn fleet_expecting_three(hosts: usize) -> Result<TestFleet> {
     let fixture = TestFleet::new(hosts).await?;
     for agent in &fixture.fleet.agents {
         let daemon = AgentCommand::new(fixture.agent_program(), &agent.config);
@@ -27,7 +27,7 @@ fn has_hosts(hosts: usize) -> impl Fn(&v1::StatusResponse) -> bool {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "stress test"]
 async fn four_of_five_hosts_form_and_fifth_joins_later() -> Result<()> {
-    let mut fixture = expecting_three(5).await?;
+    let mut fixture = fleet_expecting_three(5).await?;
     // Start too few hosts to form a cluster, so that the diagnostics can be checked.
     for number in [0, 4] {
         fixture.fleet.start(number)?;
@@ -39,8 +39,8 @@ async fn four_of_five_hosts_form_and_fifth_joins_later() -> Result<()> {
         "2 of 5 listed hosts answer: h1, h5".to_owned(),
     ];
     let reported = poll_until("an agent lists reachable and unreachable hosts", async || {
-        let shown = client(address).await.ok()?.cluster_show(v1::ClusterShowRequest {}).await;
-        let status = shown.err()?;
+        let response = client(address).await.ok()?.cluster_show(v1::ClusterShowRequest {}).await;
+        let status = response.err()?;
         expected.iter().all(|text| status.message().contains(text)).then_some(())
     });
     reported.await?;
@@ -52,7 +52,7 @@ async fn four_of_five_hosts_form_and_fifth_joins_later() -> Result<()> {
     let first = fixture.serve(&Recipe::good("release-1")).await?;
     fixture.fleet.start(2)?;
     fixture.fleet.wait_for("the fifth has enrolled", FORMING_TIMEOUT, has_hosts(5)).await?;
-    fixture.all_on(&first.release.context("missing release")?.id).await?;
+    fixture.wait_until_all_serve(&first.release.context("missing release")?.id).await?;
     Ok(())
 }
 
@@ -60,13 +60,13 @@ async fn four_of_five_hosts_form_and_fifth_joins_later() -> Result<()> {
 #[ignore = "slow"]
 async fn check_warns_if_bootstrap_expect_is_below_majority() -> Result<()> {
     const WARNING: &str = "warning: cluster.bootstrap_expect: two clusters can form";
-    let fixture = expecting_three(6).await?;
+    let fixture = fleet_expecting_three(6).await?;
     let daemon = AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[0].config);
-    let ended = daemon.check().await?;
-    assert!(ended.code == 0 && ended.output.contains(WARNING), "{ended:#?}");
+    let result = daemon.check().await?;
+    assert!(result.code == 0 && result.output.contains(WARNING), "{result:#?}");
     daemon.replace("bootstrap_expect = 3", "bootstrap_expect = 4")?;
-    let ended = daemon.check().await?;
-    assert!(ended.code == 0 && !ended.output.contains(WARNING), "{ended:#?}");
+    let result = daemon.check().await?;
+    assert!(result.code == 0 && !result.output.contains(WARNING), "{result:#?}");
     Ok(())
 }
 
@@ -83,8 +83,8 @@ async fn host_of_another_cluster_is_reported_with_hint() -> Result<()> {
         "list the hosts of only one cluster in inventory.tags",
     ];
     let reported = poll_until("an agent reports the cluster name mismatch", async || {
-        let shown = client(address).await.ok()?.cluster_show(v1::ClusterShowRequest {}).await;
-        let status = shown.err()?;
+        let response = client(address).await.ok()?.cluster_show(v1::ClusterShowRequest {}).await;
+        let status = response.err()?;
         expected.iter().all(|text| status.message().contains(text)).then_some(())
     });
     reported.await

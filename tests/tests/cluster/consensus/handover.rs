@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use api::v1;
-use tests::{TestFleet, by, client, poll_until};
+use tests::{TestFleet, client, poll_until, test_operator};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
@@ -14,13 +14,14 @@ async fn status_stays_fresh_while_the_leader_is_removed() -> Result<()> {
     let leader = fixture.leader().await?;
     let leader = &fixture.fleet.agents[leader];
     let mut client = client(leader.address).await?;
-    // A running agent enrols again, and keeps its vote if it does so quickly. So repeat the removal.
+    // The removed host's agent is still running, so it enrols again, and keeps its vote if it is quick enough. Repeat
+    // the removal until another host leads.
     let removals = poll_until("the leader has handed over", async || {
-        let request = v1::RemoveHostRequest { host: leader.host.clone(), by: by("a test") };
+        let request = v1::RemoveHostRequest { host: leader.host.clone(), by: test_operator("a test") };
         let _ = client.remove_host(request).await;
         None
     });
-    let poll = |number| stays_fresh_until_replaced(&fixture, number, &leader.host);
+    let poll = |number| assert_fresh_until_handover(&fixture, number, &leader.host);
     tokio::select! {
         timed_out = removals => timed_out,
         polled = async { tokio::try_join!(poll(0), poll(1), poll(2)) } => polled.map(drop),
@@ -28,7 +29,7 @@ async fn status_stays_fresh_while_the_leader_is_removed() -> Result<()> {
 }
 
 /// Queries one agent without a pause, until it names another leader.
-async fn stays_fresh_until_replaced(fixture: &TestFleet, number: usize, leader: &str) -> Result<()> {
+async fn assert_fresh_until_handover(fixture: &TestFleet, number: usize, leader: &str) -> Result<()> {
     let agent = &fixture.fleet.agents[number];
     let mut client = client(agent.address).await?;
     loop {

@@ -4,10 +4,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use api::v1::{self, cluster_backup_response::Item};
-use demo::releases::{Bad, Recipe};
+use demo::releases::{Defect, Recipe};
 use rustix::process::{Signal, kill_process};
 use tests::{
-    TestFleet, WAIT_TIMEOUT, client, exit_of, host, next_of, policy, poll_until, service_pid, show, web,
+    TestFleet, WAIT_TIMEOUT, client, cluster_show, exit_code_of, host, next_step_of, policy, poll_until,
+    service_pid, web,
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -23,15 +24,16 @@ async fn lost_majority_fails_push_but_keeps_services() -> Result<()> {
         let began = Instant::now();
         let refusal = fixture.push_at(1, &source, Some(policy())).await?.expect_err("there is no majority");
         let took = began.elapsed();
+        // The test runner recognises a timeout by the text "deadline has elapsed".
         assert!(took < Duration::from_secs(5), "deadline has elapsed: refused after {took:?}: {refusal:?}");
-        assert_eq!(exit_of(&refusal), Some(69), "{refusal:?}");
+        assert_eq!(exit_code_of(&refusal), Some(69), "{refusal:?}");
         for missing in ["h1", "h3"] {
             assert!(refusal.message().contains(missing), "{missing} is missing: {refusal:?}");
         }
-        assert!(next_of(&refusal).is_some(), "{refusal:?}");
+        assert!(next_step_of(&refusal).is_some(), "{refusal:?}");
     }
     let stale = |status: &v1::StatusResponse| status.stale && status.missing.len() == 2;
-    let status = fixture.wait_at(1, "the status is marked stale and names two", stale).await?;
+    let status = fixture.wait_at(1, "the status is marked stale and names two missing hosts", stale).await?;
     for missing in ["h1", "h3"] {
         assert!(
             status.missing.iter().any(|name| name.contains(missing)) && status.stale_reason.contains(missing),
@@ -59,8 +61,8 @@ async fn lost_majority_fails_push_but_keeps_services() -> Result<()> {
     fixture.leader().await?;
     assert_eq!(fixture.pids().await?, pids);
     let push = fixture.push(&source, policy()).await?;
-    assert_eq!(fixture.watch(&push).ended().await?.exit_code, 0);
-    fixture.all_on(&push.release.context("missing release")?.id).await?;
+    assert_eq!(fixture.watch(&push).wait_for_end().await?.exit_code, 0);
+    fixture.wait_until_all_serve(&push.release.context("missing release")?.id).await?;
     Ok(())
 }
 
@@ -79,7 +81,7 @@ async fn leader_without_majority_fails_a_push_within_five_seconds() -> Result<()
             fixture.push_at(leader, &source, Some(policy())).await?.expect_err("there is no majority");
         let took = began.elapsed();
         assert!(took < Duration::from_secs(5), "deadline has elapsed: refused after {took:?}: {refusal:?}");
-        assert_eq!(exit_of(&refusal), Some(69), "{refusal:?}");
+        assert_eq!(exit_code_of(&refusal), Some(69), "{refusal:?}");
     }
     Ok(())
 }
@@ -88,10 +90,10 @@ async fn leader_without_majority_fails_a_push_within_five_seconds() -> Result<()
 async fn new_host_gets_the_last_completed_release() -> Result<()> {
     let (mut fixture, first) = TestFleet::serving(3).await?;
     let pids = fixture.pids().await?;
-    let bad = Recipe { bad: Some(Bad::Migrate), ..Recipe::good("release-2") };
+    let bad = Recipe { bad: Some(Defect::Migrate), ..Recipe::good("release-2") };
     let source = fixture.release(&bad)?;
     let failed = fixture.push(&source, policy()).await?;
-    assert_eq!(fixture.watch(&failed).ended().await?.exit_code, 1);
+    assert_eq!(fixture.watch(&failed).wait_for_end().await?.exit_code, 1);
     let failed = failed.release.context("missing release")?.id;
 
     let joiner = fixture.fleet.add()?;
@@ -106,9 +108,9 @@ async fn new_host_gets_the_last_completed_release() -> Result<()> {
         })
     };
     fixture.fleet.wait_for("h4 serves release 1", WAIT_TIMEOUT, is_serving).await?;
-    assert_eq!(fixture.answers().await?, vec![release.clone(); 4]);
+    assert_eq!(fixture.served_releases().await?, vec![release.clone(); 4]);
     assert_eq!(fixture.history_at(joiner).await?.len(), 2, "no rollout should be needed");
-    assert_eq!(fixture.migrations_of("release-1"), 1, "the migration must not run again");
+    assert_eq!(fixture.migration_count("release-1"), 1, "the migration must not run again");
     let after = fixture.pids().await?;
     assert!(pids.iter().all(|(host, pid)| after[host] == *pid), "{pids:?} {after:?}");
     let events = fixture.events_at(0).await?;
@@ -117,11 +119,11 @@ async fn new_host_gets_the_last_completed_release() -> Result<()> {
         .filter(|event| event.host.as_deref() == Some("h4") && event.kind == "granted")
         .collect();
     assert_eq!(granted.len(), 1, "{granted:#?}");
-    let to = |event: &v1::Event| match &event.detail {
+    let granted_release = |event: &v1::Event| match &event.detail {
         Some(v1::event::Detail::Granted(granted)) => granted.to.clone(),
         _ => None,
     };
-    assert_eq!(to(granted[0]), Some(release), "the host must not get {failed}");
+    assert_eq!(granted_release(granted[0]), Some(release), "the host must not get {failed}");
     let show = client(fixture.fleet.agents[joiner].address)
         .await?
         .cluster_show(v1::ClusterShowRequest {})
@@ -129,15 +131,15 @@ async fn new_host_gets_the_last_completed_release() -> Result<()> {
         .into_inner();
     assert!(
         show.voters.len() == 3 && show.voters.iter().all(|voter| voter.host != "h4"),
-        "four hosts have three voters: {show:#?}"
+        "four hosts should have three voters: {show:#?}"
     );
 
-    // It takes part in the next rollout like the others.
+    // The new host takes part in the next rollout like the others.
     let source = fixture.release(&Recipe::good("release-3"))?;
     let push = fixture.push_at(joiner, &source, Some(policy())).await??;
-    assert_eq!(fixture.watch(&push).ended().await?.exit_code, 0);
-    fixture.all_on(&push.release.context("missing release")?.id).await?;
-    assert_eq!(fixture.answers().await?.len(), 4);
+    assert_eq!(fixture.watch(&push).wait_for_end().await?.exit_code, 0);
+    fixture.wait_until_all_serve(&push.release.context("missing release")?.id).await?;
+    assert_eq!(fixture.served_releases().await?.len(), 4);
     Ok(())
 }
 
@@ -153,9 +155,9 @@ async fn bootstrap_waits_for_and_reports_missing_host() -> Result<()> {
         refusal.message().contains("h3").then_some(refusal)
     });
     let refusal = refused.await?;
-    assert_eq!(exit_of(&refusal), Some(69), "{refusal:?}");
+    assert_eq!(exit_code_of(&refusal), Some(69), "{refusal:?}");
     fixture.fleet.start(2)?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     Ok(())
 }
 
@@ -176,12 +178,12 @@ async fn uncommitted_push_is_uncertain_and_applies_once() -> Result<()> {
         fixture.fleet.signal(*number, rustix::process::Signal::CONT)?;
     }
     let refusal = answer?.expect_err("the push should fail without a majority");
-    assert_eq!(exit_of(&refusal), Some(69), "{refusal:?}");
+    assert_eq!(exit_code_of(&refusal), Some(69), "{refusal:?}");
     assert!(refusal.message().contains("may still take effect"), "{refusal:?}");
     assert!(refusal.metadata().contains_key("deployinator-unsure"), "{refusal:?}");
     assert_eq!(history?.len(), before, "history must omit the uncommitted push");
     let push = fixture.push(&source, policy()).await?;
-    assert_eq!(fixture.watch(&push).ended().await?.exit_code, 0);
+    assert_eq!(fixture.watch(&push).wait_for_end().await?.exit_code, 0);
     assert_eq!(fixture.history_at(leader).await?.len(), before + 1, "the push should apply once");
     Ok(())
 }
@@ -190,22 +192,27 @@ async fn uncommitted_push_is_uncertain_and_applies_once() -> Result<()> {
 #[ignore = "slow"]
 async fn follower_reads_from_last_responsive_voter() -> Result<()> {
     let (mut fixture, _) = TestFleet::serving(4).await?;
-    let voters = show(&fixture, 0).await?.voters;
+    let voters = cluster_show(&fixture, 0).await?.voters;
     let voters: Vec<usize> = voters.iter().map(|voter| fixture.number(&voter.host)).collect::<Result<_>>()?;
-    let [dead, frozen, last] = voters[..] else { bail!("three of four vote: {voters:?}") };
-    let follower = fixture.other_than(&[dead, frozen, last])?;
+    let [dead, stalled, last] = voters[..] else { bail!("expected three voters: {voters:?}") };
+    let follower = fixture.other_than(&[dead, stalled, last])?;
     fixture.fleet.kill(dead)?;
-    kill_process(fixture.fleet.pid(frozen)?, Signal::STOP)?;
-    let known =
+    kill_process(fixture.fleet.pid(stalled)?, Signal::STOP)?;
+    let has_stale_state =
         |status: &v1::StatusResponse| status.stale && web(status).is_some_and(|web| web.completed.is_some());
-    fixture.wait_at(follower, "an agent without a replica returns the last voter's state", known).await?;
+    fixture
+        .wait_at(follower, "an agent without a replica returns the last voter's state", has_stale_state)
+        .await?;
     let follower_client = client(fixture.fleet.agents[follower].address).await?;
-    let about = poll_until("the follower returns a backup", async || {
+    let header = poll_until("the follower returns a backup", async || {
         let mut parts =
             follower_client.clone().cluster_backup(v1::ClusterBackupRequest {}).await.ok()?.into_inner();
         parts.message().await.ok()??.item
     });
-    let Item::About(about) = about.await? else { bail!("the backup has no header") };
-    assert!(about.stale && about.revision > 0 && about.taken_by == format!("h{}", last + 1), "{about:#?}");
+    let Item::About(header) = header.await? else { bail!("the backup has no header") };
+    assert!(
+        header.stale && header.revision > 0 && header.taken_by == format!("h{}", last + 1),
+        "{header:#?}"
+    );
     Ok(())
 }

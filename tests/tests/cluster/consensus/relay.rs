@@ -1,6 +1,6 @@
-//! In a large fleet, hosts reach the leader through the member that they follow.
+//! In a large fleet, each non-voting host follows one member of the Raft group, which relays its calls to the leader.
 //!
-//! These tests lower the threshold, so that three voters and one follower count as a large fleet.
+//! These tests lower `cluster.relay_above`, so that three voters and one follower count as a large fleet.
 
 use std::fs;
 
@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail, ensure};
 use api::v1::{self, agent_client::AgentClient};
 use demo::{programs::Released, releases::Recipe, trust};
 use serde_json::json;
-use tests::{Network, TestFleet, host, poll_until, show};
+use tests::{Network, TestFleet, cluster_show, host, poll_until};
 use tonic::{Code, transport::Channel};
 
 const DEFAULT: &str = "[cluster]\n";
@@ -24,7 +24,7 @@ struct Roles {
 
 async fn roles(fixture: &mut TestFleet) -> Result<Roles> {
     let leader = fixture.leader().await?;
-    let voters = show(fixture, leader).await?.voters;
+    let voters = cluster_show(fixture, leader).await?.voters;
     let voters = voters.iter().map(|voter| fixture.number(&voter.host)).collect::<Result<Vec<_>>>()?;
     let follower = fixture.other_than(&voters)?;
     Ok(Roles { leader, voters, follower })
@@ -49,7 +49,7 @@ async fn restart(fixture: &mut TestFleet, numbers: &[usize], (old, new): (&str, 
     Ok(())
 }
 
-/// Restarts the other voters until this one leads.
+/// Restarts the other voters until `voter` leads.
 async fn make_leader(fixture: &mut TestFleet, voter: usize, follower: usize) -> Result<()> {
     for _ in 0..10 {
         let leader = fixture.leader().await?;
@@ -69,7 +69,7 @@ async fn make_leader(fixture: &mut TestFleet, voter: usize, follower: usize) -> 
 }
 
 /// The members that this host has followed, in order.
-fn all_followed(fixture: &TestFleet, follower: usize) -> Vec<usize> {
+fn followed_members(fixture: &TestFleet, follower: usize) -> Vec<usize> {
     let agents = &fixture.fleet.agents;
     let log = fs::read_to_string(&agents[follower].log).unwrap_or_default();
     let member = |line: &str| agents.iter().position(|agent| line.contains(&agent.advertised.to_string()));
@@ -77,25 +77,29 @@ fn all_followed(fixture: &TestFleet, follower: usize) -> Vec<usize> {
 }
 
 /// The member that this host followed most recently.
-fn followed(fixture: &TestFleet, follower: usize) -> Option<usize> {
-    all_followed(fixture, follower).pop()
+fn last_followed(fixture: &TestFleet, follower: usize) -> Option<usize> {
+    followed_members(fixture, follower).pop()
 }
 
 /// Cuts the follower off from the leader, and waits until it follows another member.
 async fn partition_from_leader(fixture: &TestFleet, network: &Network, roles: &Roles) -> Result<usize> {
     network.partition(roles.follower, roles.leader);
-    let other = || followed(fixture, roles.follower).filter(|member| *member != roles.leader);
+    let other = || last_followed(fixture, roles.follower).filter(|member| *member != roles.leader);
     poll_until("the host follows a member other than the leader", async || other()).await
 }
 
-/// Waits until the leader knows the current pid of the follower's service. Only a sighting carries it.
+/// Waits until the leader knows the current pid of the follower's service. Only sightings report that pid, so this
+/// proves that a sighting has arrived.
 async fn wait_for_sighting(fixture: &TestFleet, roles: &Roles) -> Result<()> {
     let agent = &fixture.fleet.agents[roles.follower];
     let pid = tests::service_pid(agent)?;
-    let seen = |status: &v1::StatusResponse| {
+    let has_sighting = |status: &v1::StatusResponse| {
         host(status, &agent.host).is_some_and(|host| host.pid == Some(pid) && host.silent_ms.is_none())
     };
-    fixture.wait_at(roles.leader, "the leader has a new sighting of the follower", seen).await.map(drop)
+    fixture
+        .wait_at(roles.leader, "the leader has a new sighting of the follower", has_sighting)
+        .await
+        .map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -125,8 +129,8 @@ async fn wait_for_assigned_member(
         // Mirrors how agents assign hosts to members.
         let others: Vec<usize> = voters.iter().copied().filter(|voter| *voter != leader).collect();
         let usual = voters[hash % voters.len()];
-        let own = if usual == leader { others[hash / voters.len() % others.len()] } else { usual };
-        followed(fixture, follower).filter(|member| *member == own)
+        let assigned = if usual == leader { others[hash / voters.len() % others.len()] } else { usual };
+        last_followed(fixture, follower).filter(|member| *member == assigned)
     })
     .await
 }
@@ -138,19 +142,19 @@ async fn host_prefers_assigned_member_unless_it_leads() -> Result<()> {
     let Roles { mut voters, follower, .. } = roles(&mut fixture).await?;
     enable_relaying(&mut fixture, &voters).await?;
     voters.sort_unstable();
-    let own = wait_for_assigned_member(&mut fixture, &voters, follower).await?;
-    fixture.fleet.stop(own).await?;
+    let assigned = wait_for_assigned_member(&mut fixture, &voters, follower).await?;
+    fixture.fleet.stop(assigned).await?;
     poll_until("the host follows another member", async || {
-        followed(&fixture, follower).filter(|member| *member != own)
+        last_followed(&fixture, follower).filter(|member| *member != assigned)
     })
     .await?;
-    fixture.fleet.start(own)?;
-    let own = wait_for_assigned_member(&mut fixture, &voters, follower).await?;
+    fixture.fleet.start(assigned)?;
+    let assigned = wait_for_assigned_member(&mut fixture, &voters, follower).await?;
 
     let mut tries = 0..10;
-    while wait_for_assigned_member(&mut fixture, &voters, follower).await? == own {
+    while wait_for_assigned_member(&mut fixture, &voters, follower).await? == assigned {
         tries.next().context("the assigned member did not stay leader")?;
-        make_leader(&mut fixture, own, follower).await?;
+        make_leader(&mut fixture, assigned, follower).await?;
     }
     Ok(())
 }
@@ -162,28 +166,31 @@ async fn host_follows_leader_only_as_last_resort() -> Result<()> {
     let Roles { mut voters, follower, .. } = roles(&mut fixture).await?;
     enable_relaying(&mut fixture, &voters).await?;
     voters.sort_unstable();
-    let own = wait_for_assigned_member(&mut fixture, &voters, follower).await?;
+    let assigned = wait_for_assigned_member(&mut fixture, &voters, follower).await?;
     let leader = fixture.leader().await?;
-    let third = fixture.other_than(&[own, leader, follower])?;
+    let third = fixture.other_than(&[assigned, leader, follower])?;
     // After a rollout, the member is relaying and the follower knows the leader.
     fixture.serve(&Recipe::good("release-2")).await?;
     wait_for_sighting(&fixture, &Roles { leader, voters, follower }).await?;
-    let follows = async |member, what| {
-        poll_until(what, async || followed(&fixture, follower).filter(|followed| *followed == member)).await
+    let wait_until_following = async |member, description| {
+        poll_until(description, async || {
+            last_followed(&fixture, follower).filter(|followed| *followed == member)
+        })
+        .await
     };
-    let before = all_followed(&fixture, follower).len();
-    network.partition(follower, own);
-    follows(third, "the host follows the third voter").await?;
+    let before = followed_members(&fixture, follower).len();
+    network.partition(follower, assigned);
+    wait_until_following(third, "the host follows the third voter").await?;
     assert!(
-        !all_followed(&fixture, follower)[before..].contains(&leader),
+        !followed_members(&fixture, follower)[before..].contains(&leader),
         "the host followed the leader in between"
     );
 
     network.partition(follower, third);
-    follows(leader, "the host follows the leader").await?;
+    wait_until_following(leader, "the host follows the leader").await?;
     network.heal();
-    network.partition(follower, own);
-    follows(third, "the host follows the third voter again").await.map(drop)
+    network.partition(follower, assigned);
+    wait_until_following(third, "the host follows the third voter again").await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -210,7 +217,7 @@ async fn relaying_works_with_older_agents(release: Released) -> Result<()> {
     let released = Some(release.agent()?);
     fixture.fleet.agents.iter_mut().for_each(|agent| agent.program.clone_from(&released));
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     let Roles { leader, voters, follower } = roles(&mut fixture).await?;
     let newer: Vec<usize> = voters.into_iter().filter(|voter| *voter != leader).collect();
     for number in newer.iter().chain([&follower]) {
@@ -221,20 +228,20 @@ async fn relaying_works_with_older_agents(release: Released) -> Result<()> {
     // On a busy machine leadership may have moved meanwhile.
     make_leader(&mut fixture, leader, follower).await?;
     fixture.serve(&Recipe::good("release-1")).await?;
-    let now = roles(&mut fixture).await?;
-    wait_for_sighting(&fixture, &now).await?;
+    let current_roles = roles(&mut fixture).await?;
+    wait_for_sighting(&fixture, &current_roles).await?;
 
     fixture.fleet.agents[follower].program = released;
     restart(&mut fixture, &[follower], UNCHANGED).await?;
     fixture.fleet.agents[leader].program = None;
     enable_relaying(&mut fixture, &[leader]).await?;
     fixture.serve(&Recipe::good("release-2")).await?;
-    let now = roles(&mut fixture).await?;
-    wait_for_sighting(&fixture, &now).await
+    let current_roles = roles(&mut fixture).await?;
+    wait_for_sighting(&fixture, &current_roles).await
 }
 
 /// A client of the agent `at`, with the certificate of host `caller`.
-async fn agent(fixture: &TestFleet, caller: usize, at: usize) -> Result<AgentClient<Channel>> {
+async fn agent_client(fixture: &TestFleet, caller: usize, at: usize) -> Result<AgentClient<Channel>> {
     let channel = trust::connect_as(fixture.fleet.credentials_of(caller)?, fixture.fleet.agents[at].address);
     Ok(AgentClient::new(channel.await?))
 }
@@ -250,10 +257,11 @@ async fn only_members_relay_and_only_for_one_hop() -> Result<()> {
         }
         let Roles { leader, voters, follower } = roles(&mut fixture).await?;
         let member = voters.into_iter().find(|voter| *voter != leader).context("no other voter")?;
-        let cluster = show(&fixture, leader).await?.cluster;
-        let other = &fixture.fleet.agents[leader].host;
-        let report = json!({ "host": other, "service": "web", "report": { "runs": { "release": null } } });
-        let command = json!({ "proposer": format!("{other}/test"), "sequence": 1, "at": 0, "act": { "report": report } });
+        let cluster = cluster_show(&fixture, leader).await?.cluster;
+        let leader_host = &fixture.fleet.agents[leader].host;
+        let report =
+            json!({ "host": leader_host, "service": "web", "report": { "runs": { "release": null } } });
+        let command = json!({ "proposer": format!("{leader_host}/test"), "sequence": 1, "at": 0, "act": { "report": report } });
         let report = |may_relay| v1::ProposeRequest {
             version: 1,
             cluster: cluster.clone(),
@@ -264,29 +272,29 @@ async fn only_members_relay_and_only_for_one_hop() -> Result<()> {
         let denied = Some(Code::PermissionDenied);
 
         for (caller, expected) in [(follower, denied), (member, if is_large { None } else { denied })] {
-            let mut client = agent(&fixture, caller, leader).await?;
+            let mut client = agent_client(&fixture, caller, leader).await?;
             let batch = v1::RelaySightingsRequest { version: 1, cluster: cluster.clone(), sightings: vec![] };
             assert_eq!(client.relay_sightings(batch).await.err().map(|status| status.code()), expected);
             assert_eq!(client.propose(report(false)).await.err().map(|status| status.code()), expected);
         }
 
-        let mut client = agent(&fixture, follower, member).await?;
+        let mut client = agent_client(&fixture, follower, member).await?;
         assert_eq!(client.propose(report(true)).await.err().map(|status| status.code()), denied);
         let sighting = v1::SightRequest {
             version: 1,
             cluster: cluster.clone(),
-            host: other.clone(),
+            host: leader_host.clone(),
             may_relay: true,
             ..Default::default()
         };
         assert_eq!(client.sight(sighting).await.err().map(|status| status.code()), denied);
 
         if is_large {
-            let own = &fixture.fleet.agents[follower].host;
+            let follower_host = &fixture.fleet.agents[follower].host;
             let sighting = |bytes| v1::SightRequest {
                 version: 1,
                 cluster: cluster.clone(),
-                host: own.clone(),
+                host: follower_host.clone(),
                 sightings: format!("{{{}}}", " ".repeat(bytes)).into(),
                 may_relay: true,
                 ..Default::default()
@@ -298,22 +306,26 @@ async fn only_members_relay_and_only_for_one_hop() -> Result<()> {
         for may_relay in [false, true] {
             let listed = client.listed(v1::ListedRequest { version: 1, cluster: cluster.clone(), may_relay });
             let listed = listed.await.map(|listed| listed.into_inner().addresses.len());
-            let standing = v1::StandingRequest {
+            let target_health = v1::StandingRequest {
                 version: 1,
                 cluster: cluster.clone(),
-                host: other.clone(),
+                host: leader_host.clone(),
                 group: "arn:aws:none".into(),
                 address: "127.0.0.1:80".into(),
                 age_ms: 0,
                 may_relay,
             };
-            let standing = client.standing(standing).await.err().context("no such group is declared")?;
+            let refusal = client
+                .standing(target_health)
+                .await
+                .err()
+                .context("an undeclared group should be refused")?;
             if is_large && may_relay {
                 assert_eq!(listed?, 4);
-                ensure!(standing.message().contains("declares no service"), "{standing}");
+                ensure!(refusal.message().contains("declares no service"), "{refusal}");
             } else {
                 assert_eq!(listed.map_err(|status| status.code()), Err(Code::FailedPrecondition));
-                assert_eq!(standing.code(), Code::FailedPrecondition);
+                assert_eq!(refusal.code(), Code::FailedPrecondition);
             }
         }
     }

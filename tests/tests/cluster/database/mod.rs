@@ -1,4 +1,4 @@
-//! Migrations and the schema floor. The program `databases` tests them on PostgreSQL.
+//! Migrations and the schema floor. The separate test binary `databases` covers them with a real PostgreSQL.
 
 mod migrations;
 mod schema;

@@ -10,7 +10,8 @@ use anyhow::{Context, Result, ensure};
 use api::v1::{self, HostPhase, watch_response::Item};
 use demo::{fleet::SERVICE, releases::Recipe};
 use tests::{
-    RolloutUnderLoad, TestFleet, WAIT_TIMEOUT, by, client, exit_of, memory_mib, policy, poll_until, run_cli,
+    RolloutUnderLoad, TestFleet, WAIT_TIMEOUT, client, exit_code_of, memory_mib, policy, poll_until, run_cli,
+    test_operator,
 };
 use tokio::{
     net::TcpStream,
@@ -42,9 +43,9 @@ async fn read_to_end(mut stream: Streaming<v1::WatchResponse>) -> Result<v1::End
             .context("missing item")?
         {
             Item::Event(event) => {
-                let at = event.cursor.map(|cursor| (cursor.revision, cursor.index));
-                ensure!(last < at, "{at:?} came after {last:?}");
-                last = at;
+                let position = event.cursor.map(|cursor| (cursor.revision, cursor.index));
+                ensure!(last < position, "{position:?} came after {last:?}");
+                last = position;
             }
             Item::Gap(gap) => eprintln!("a gap: {gap:?}"),
             Item::Picture(_) => (),
@@ -68,8 +69,8 @@ async fn stalled_clients_block_nothing_and_catch_up() -> Result<()> {
         events.push(client.events(request).await?.into_inner());
     }
     let before = memory_mib(fixture.fleet.pid(0)?)?;
-    rollout.verify_outcome(&mut fixture).await?;
-    // A second rollout fills their streams.
+    rollout.assert_outcome(&mut fixture).await?;
+    // A second rollout fills the streams that the clients are not reading.
     let push = fixture.serve(&Recipe::good("release-3")).await?;
     let after = memory_mib(fixture.fleet.pid(0)?)?;
     ensure!(after < before + MAX_GROWTH_MIB, "an agent grew from {before} to {after} MiB");
@@ -81,9 +82,9 @@ async fn stalled_clients_block_nothing_and_catch_up() -> Result<()> {
         while last < push.after.map(|after| after.revision) {
             let message = timeout(WAIT_TIMEOUT, stream.message()).await.context("waited for an event")??;
             if let Some(v1::events_response::Item::Event(event)) = message.context("missing event")?.item {
-                let at = event.cursor.map(|cursor| cursor.revision);
-                ensure!(last <= at, "{at:?} came after {last:?}");
-                last = at;
+                let position = event.cursor.map(|cursor| cursor.revision);
+                ensure!(last <= position, "{position:?} came after {last:?}");
+                last = position;
             }
         }
     }
@@ -95,27 +96,28 @@ fn oversized_requests() -> Vec<v1::PushRequest> {
     let service = SERVICE.to_owned();
     let source = "/somewhere".to_owned();
     let long = "x".repeat(5 << 20);
-    let valid = v1::PushRequest { service, source, policy: None, by: by("a test"), ..Default::default() };
-    let named = |name: &str, reason: &str| {
+    let valid =
+        v1::PushRequest { service, source, policy: None, by: test_operator("a test"), ..Default::default() };
+    let operator = |name: &str, reason: &str| {
         Some(v1::Operator { name: name.into(), reason: reason.into(), caller: None })
     };
     let policy = |policy| v1::PushRequest { policy: Some(policy), ..valid.clone() };
     vec![
         v1::PushRequest { service: long.clone(), ..valid.clone() },
         v1::PushRequest { source: long.clone(), ..valid.clone() },
-        v1::PushRequest { by: named(&long, "why"), ..valid.clone() },
-        v1::PushRequest { by: named("test", &long), ..valid.clone() },
+        v1::PushRequest { by: operator(&long, "why"), ..valid.clone() },
+        v1::PushRequest { by: operator("test", &long), ..valid.clone() },
         policy(v1::Policy { soak_ms: Some(u64::MAX), ..Default::default() }),
         policy(v1::Policy { stage_deadline_ms: Some(u64::MAX), ..Default::default() }),
         policy(v1::Policy { max_unavailable: Some(u32::MAX), ..Default::default() }),
     ]
 }
 
-fn check_refused(what: &str, refusal: &Status) {
-    let is_invalid = refusal.code() == Code::InvalidArgument && exit_of(refusal) == Some(5);
+fn assert_refused(call: &str, refusal: &Status) {
+    let is_invalid = refusal.code() == Code::InvalidArgument && exit_code_of(refusal) == Some(5);
     assert!(
         is_invalid && refusal.message().len() < 1000,
-        "{what}: {:?} {:.300}",
+        "{call}: {:?} {:.300}",
         refusal.code(),
         refusal.message()
     );
@@ -126,29 +128,32 @@ fn check_refused(what: &str, refusal: &Status) {
 async fn oversized_requests_are_refused_during_rollout() -> Result<()> {
     let (mut fixture, _) = TestFleet::serving(3).await?;
     let mut rollout = RolloutUnderLoad::push(&mut fixture, slow_release(), policy()).await?;
-    rollout.watch.until_phase(HostPhase::Probing).await?;
+    rollout.watch.wait_for_phase(HostPhase::Probing).await?;
     let before = memory_mib(fixture.fleet.pid(0)?)?;
     let long = "x".repeat(5 << 20);
     let mut client = client(fixture.fleet.agents[0].address).await?.max_encoding_message_size(64 << 20);
     for (number, request) in oversized_requests().into_iter().enumerate() {
-        check_refused(&format!("push {number}"), &client.push(request).await.expect_err("oversized request"));
+        assert_refused(
+            &format!("push {number}"),
+            &client.push(request).await.expect_err("oversized request"),
+        );
     }
-    let reason = by(&long);
+    let reason = test_operator(&long);
     let request = v1::PauseRequest { service: SERVICE.into(), by: reason.clone() };
-    check_refused("pause", &client.pause(request).await.expect_err("oversized request"));
+    assert_refused("pause", &client.pause(request).await.expect_err("oversized request"));
     let request = v1::RemoveHostRequest { host: "h1".into(), by: reason.clone() };
-    check_refused("remove", &client.remove_host(request).await.expect_err("oversized request"));
+    assert_refused("remove", &client.remove_host(request).await.expect_err("oversized request"));
     let request = v1::ClusterBootstrapRequest { without: Vec::new(), by: reason };
-    check_refused("bootstrap", &client.cluster_bootstrap(request).await.expect_err("oversized request"));
+    assert_refused("bootstrap", &client.cluster_bootstrap(request).await.expect_err("oversized request"));
     let request = v1::StatusRequest { service: Some(long.clone()) };
-    check_refused("status", &client.status(request).await.expect_err("oversized request"));
+    assert_refused("status", &client.status(request).await.expect_err("oversized request"));
     let request = v1::WatchRequest { service: long.clone(), rollout: None, after: None };
-    check_refused("watch", &client.watch(request).await.expect_err("oversized request"));
+    assert_refused("watch", &client.watch(request).await.expect_err("oversized request"));
     // A message above the transport's size limit is not even read.
-    let request = v1::PauseRequest { service: SERVICE.into(), by: by(&"x".repeat(20 << 20)) };
+    let request = v1::PauseRequest { service: SERVICE.into(), by: test_operator(&"x".repeat(20 << 20)) };
     let refusal = client.pause(request).await.expect_err("oversized request");
     assert!(refusal.message().len() < 1000, "{:?} {:.300}", refusal.code(), refusal.message());
-    rollout.verify_outcome(&mut fixture).await?;
+    rollout.assert_outcome(&mut fixture).await?;
     let after = memory_mib(fixture.fleet.pid(0)?)?;
     ensure!(after < before + MAX_GROWTH_MIB, "an agent grew from {before} to {after} MiB");
     Ok(())
@@ -185,9 +190,9 @@ async fn thousand_watchers_all_see_the_rollout_end() -> Result<()> {
     let leader = fixture.leader().await?;
     let busy = fixture.other_than(&[leader])?;
     let mut rollout = RolloutUnderLoad::push(&mut fixture, slow_release(), policy()).await?;
-    rollout.watch.until_phase(HostPhase::Probing).await?;
+    rollout.watch.wait_for_phase(HostPhase::Probing).await?;
     let agent = fixture.fleet.agents[busy].address;
-    let pause = v1::PauseRequest { service: SERVICE.into(), by: by("to let them gather") };
+    let pause = v1::PauseRequest { service: SERVICE.into(), by: test_operator("to let them gather") };
     client(agent).await?.pause(pause).await?;
     let before = memory_mib(fixture.fleet.pid(busy)?)?;
     let mut watching = spawn_watchers(agent, rollout.push.rollout, 1000).await?;
@@ -199,9 +204,9 @@ async fn thousand_watchers_all_see_the_rollout_end() -> Result<()> {
     let after = memory_mib(fixture.fleet.pid(busy)?)?;
     eprintln!("the agent grew from {before} to {after} MiB");
     ensure!(after < before + 2 * MAX_GROWTH_MIB, "an agent grew from {before} to {after} MiB");
-    let resume = v1::ResumeRequest { service: SERVICE.into(), by: by("all are there") };
+    let resume = v1::ResumeRequest { service: SERVICE.into(), by: test_operator("all are there") };
     client(agent).await?.resume(resume).await?;
-    rollout.verify_outcome(&mut fixture).await?;
+    rollout.assert_outcome(&mut fixture).await?;
     while let Some(ended) = watching.join_next().await {
         assert_eq!(ended??, 0);
     }
@@ -209,7 +214,11 @@ async fn thousand_watchers_all_see_the_rollout_end() -> Result<()> {
 }
 
 /// Opens `count` event streams on a new connection.
-async fn follow(agent: SocketAddr, after: Option<v1::Cursor>, count: usize) -> Result<Vec<Events>> {
+async fn open_event_streams(
+    agent: SocketAddr,
+    after: Option<v1::Cursor>,
+    count: usize,
+) -> Result<Vec<Events>> {
     let client = client(agent).await?;
     let mut streams = Vec::new();
     for _ in 0..count {
@@ -230,21 +239,21 @@ async fn streams_over_the_limit_are_refused_until_one_ends() -> Result<()> {
     let before = memory_mib(fixture.fleet.pid(0)?)?;
     let mut opening = JoinSet::new();
     for _ in 0..16 {
-        opening.spawn(follow(agent, first.after, 128));
+        opening.spawn(open_event_streams(agent, first.after, 128));
     }
     let mut streams = Vec::new();
     while let Some(opened) = opening.join_next().await {
         streams.extend(opened??);
     }
     assert_eq!(streams.len(), 2048);
-    let refused = |refusal: Status| {
+    let assert_limit_error = |refusal: Status| {
         let names_limit = refusal.message().starts_with("2048 watches and event streams are open");
         assert!(names_limit && refusal.message().contains("use another agent"), "{refusal:?}");
         assert_eq!(refusal.code(), Code::ResourceExhausted);
     };
     let events = v1::EventsRequest { service: None, after: None, follow: true, with_system: true };
-    refused(client(agent).await?.events(events).await.expect_err("the stream limit is reached"));
-    refused(
+    assert_limit_error(client(agent).await?.events(events).await.expect_err("the stream limit is reached"));
+    assert_limit_error(
         client(agent)
             .await?
             .watch(watch_request(first.rollout))
@@ -256,7 +265,7 @@ async fn streams_over_the_limit_are_refused_until_one_ends() -> Result<()> {
     fixture.fleet.status_of(0).await.context("other calls should still work")?;
 
     streams.pop();
-    let open_stream = async || follow(agent, first.after, 1).await.ok();
+    let open_stream = async || open_event_streams(agent, first.after, 1).await.ok();
     streams.extend(poll_until("a new stream is accepted", open_stream).await?);
     let push = fixture.push(&fixture.release(&Recipe::good("release-2"))?, policy()).await?;
     // Every open stream receives the event, including the older ones.
@@ -283,7 +292,7 @@ async fn connection_flood_does_not_exhaust_descriptors() -> Result<()> {
     // With this limit the agent accepts 64 connections, and reserves the other descriptors.
     fixture.fleet.agents[0].wrapper = ["prlimit", "--nofile=320:320"].map(str::to_owned).to_vec();
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     fixture.serve(&Recipe::good("release-1")).await?;
     let mut rollout = RolloutUnderLoad::push(&mut fixture, slow_release(), policy()).await?;
     // Most connections stay in the backlog, and the client closes none.
@@ -295,19 +304,19 @@ async fn connection_flood_does_not_exhaust_descriptors() -> Result<()> {
             std::future::pending::<()>().await;
         });
     }
-    let full = || {
+    let open_files_at_limit = || {
         let pid = fixture.fleet.pid(0).ok()?.as_raw_nonzero();
         let open = std::fs::read_dir(format!("/proc/{pid}/fd")).ok()?.count();
         (open > 64).then_some(open)
     };
-    let open = poll_until("the agent reaches its connection limit", async || full()).await?;
+    let open = poll_until("the agent reaches its connection limit", async || open_files_at_limit()).await?;
     ensure!(open < 300, "{open} of 320 files are open");
     rollout.watch = fixture.watch_without(&rollout.push, &[0]);
-    let ended = rollout.watch.ended().await?;
-    assert_eq!(ended.exit_code, 0, "{ended:#?}{}", rollout.watch.seen());
+    let ended = rollout.watch.wait_for_end().await?;
+    assert_eq!(ended.exit_code, 0, "{ended:#?}{}", rollout.watch.event_log());
     drop(connections);
     poll_until("the busy agent answers again", async || fixture.fleet.status_of(0).await.ok()).await?;
-    rollout.verify_outcome(&mut fixture).await?;
+    rollout.assert_outcome(&mut fixture).await?;
     Ok(())
 }
 
@@ -333,7 +342,7 @@ async fn push_repeatedly(
             service: SERVICE.into(),
             source,
             policy: None,
-            by: by("a test"),
+            by: test_operator("a test"),
             provenance: None,
             basis: None,
             ..Default::default()
@@ -370,7 +379,7 @@ async fn push_flood_gets_consistent_responses() -> Result<()> {
             }
             Ok(_) => (),
             Err(refusal) => {
-                ensure!(exit_of(refusal).is_some(), "the refusal has no exit code: {refusal:?}");
+                ensure!(exit_code_of(refusal).is_some(), "the refusal has no exit code: {refusal:?}");
                 *refused.entry(format!("{:?}: {}", refusal.code(), refusal.message())).or_default() += 1;
             }
         }
@@ -387,12 +396,12 @@ async fn push_flood_gets_consistent_responses() -> Result<()> {
     let push =
         answers.iter().find_map(|(_, answer)| answer.as_ref().ok().filter(|push| push.rollout == last));
     let push = push.context("missing last push")?.clone();
-    assert_eq!(fixture.watch(&push).ended().await?.exit_code, 0);
-    fixture.all_on(&push.release.context("missing release")?.id).await?;
+    assert_eq!(fixture.watch(&push).wait_for_end().await?.exit_code, 0);
+    fixture.wait_until_all_serve(&push.release.context("missing release")?.id).await?;
     let history = fixture.history_at(0).await?;
     let open: BTreeSet<u64> =
         history.iter().filter(|past| past.ended_ms.is_none()).map(|past| past.id).collect();
-    assert!(open.is_empty(), "all rollouts have ended: {open:?}");
+    assert!(open.is_empty(), "all rollouts should have ended: {open:?}");
     let totals = load.stop().await;
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
     let after = memory_mib(fixture.fleet.pid(0)?)?;

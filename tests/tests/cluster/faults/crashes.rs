@@ -8,7 +8,7 @@ use tests::{
     AgentCommand, TestFleet, WAIT_TIMEOUT, keeper_of, phase_of, policy, poll_until, service_pid, signal, web,
 };
 
-/// Each attempt uses a new fleet.
+/// How often a test tries to kill an agent during a given phase. Each attempt uses a new fleet.
 const MAX_ATTEMPTS: usize = 6;
 
 /// Counts how often a host entered `phase`.
@@ -32,8 +32,9 @@ async fn crash_holder_during(phase: HostPhase) -> Result<()> {
 async fn try_crash_holder(phase: HostPhase) -> Result<bool> {
     let (mut fixture, _) = TestFleet::serving(3).await?;
     let load = fixture.load()?;
-    // Make the target phase long enough to hit. The load's slow requests already prolong the drain. For `Starting`,
-    // padding makes the release's verification, which begins with the drain, outlast it.
+    // Make the target phase long enough for the kill to land in it. The load's slow requests already prolong
+    // `Draining`. To prolong `Starting`, pad the release: its verification begins with the drain, and is then still
+    // running when the drain ends.
     let recipe = Recipe {
         start_ms: if phase == HostPhase::Probing { 1000 } else { 100 },
         padding_bytes: if phase == HostPhase::Starting { 64 << 20 } else { 0 },
@@ -43,7 +44,7 @@ async fn try_crash_holder(phase: HostPhase) -> Result<bool> {
     let soak_ms = if phase == HostPhase::Soaking { 1000 } else { 200 };
     let push = fixture.push(&source, v1::Policy { soak_ms: Some(soak_ms), ..policy() }).await?;
     let mut watch = fixture.watch(&push);
-    let holder = watch.until_phase(phase).await?;
+    let holder = watch.wait_for_phase(phase).await?;
     let number = fixture.number(&holder)?;
     fixture.fleet.kill(number)?;
     let witness = fixture.other_than(&[number])?;
@@ -55,19 +56,30 @@ async fn try_crash_holder(phase: HostPhase) -> Result<bool> {
     let pid = if started { Some(service_pid(&fixture.fleet.agents[number])?) } else { None };
     fixture.fleet.start(number)?;
 
-    let ended = watch.ended().await?;
-    assert_eq!((ended.outcome(), ended.exit_code), (v1::Outcome::Completed, 0), "{ended:#?}{}", watch.seen());
+    let ended = watch.wait_for_end().await?;
+    assert_eq!(
+        (ended.outcome(), ended.exit_code),
+        (v1::Outcome::Completed, 0),
+        "{ended:#?}{}",
+        watch.event_log()
+    );
     let release = push.release.context("missing release")?.id;
-    fixture.all_on(&release).await?;
+    fixture.wait_until_all_serve(&release).await?;
     let totals = load.stop().await;
-    assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()), "{}", watch.seen());
-    assert_eq!(fixture.migrations_of("release-2"), 1);
-    assert_eq!(fixture.answers().await?, vec![release; 3]);
+    assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()), "{}", watch.event_log());
+    assert_eq!(fixture.migration_count("release-2"), 1);
+    assert_eq!(fixture.served_releases().await?, vec![release; 3]);
     if let Some(pid) = pid {
         assert_eq!(service_pid(&fixture.fleet.agents[number])?, pid, "the service must not restart");
     }
     for step in [HostPhase::Draining, HostPhase::Stopping, HostPhase::Starting, HostPhase::Soaking] {
-        assert_eq!(phase_count(&watch.events, &holder, step), 1, "{}:{}", step.as_str_name(), watch.seen());
+        assert_eq!(
+            phase_count(&watch.events, &holder, step),
+            1,
+            "{}:{}",
+            step.as_str_name(),
+            watch.event_log()
+        );
     }
     Ok(true)
 }
@@ -105,18 +117,23 @@ async fn rollout_survives_leader_crash() -> Result<()> {
     let source = fixture.release(&Recipe { start_ms: 600, ..Recipe::good("release-2") })?;
     let push = fixture.push(&source, policy()).await?;
     let mut watch = fixture.watch_without(&push, &[leader]);
-    watch.until_phase(HostPhase::Probing).await?;
+    watch.wait_for_phase(HostPhase::Probing).await?;
     fixture.fleet.kill(leader)?;
     fixture.wait_for_new_leader(leader).await?;
     fixture.fleet.start(leader)?;
-    let ended = watch.ended().await?;
-    assert_eq!((ended.outcome(), ended.exit_code), (v1::Outcome::Completed, 0), "{ended:#?}{}", watch.seen());
-    fixture.all_on(&push.release.context("missing release")?.id).await?;
+    let ended = watch.wait_for_end().await?;
+    assert_eq!(
+        (ended.outcome(), ended.exit_code),
+        (v1::Outcome::Completed, 0),
+        "{ended:#?}{}",
+        watch.event_log()
+    );
+    fixture.wait_until_all_serve(&push.release.context("missing release")?.id).await?;
     let totals = load.stop().await;
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
-    assert_eq!(fixture.migrations_of("release-2"), 1);
+    assert_eq!(fixture.migration_count("release-2"), 1);
     for agent in &fixture.fleet.agents {
-        assert_eq!(phase_count(&watch.events, &agent.host, HostPhase::Starting), 1, "{}", watch.seen());
+        assert_eq!(phase_count(&watch.events, &agent.host, HostPhase::Starting), 1, "{}", watch.event_log());
     }
     Ok(())
 }
@@ -128,17 +145,22 @@ async fn rollout_survives_crash_of_all_agents() -> Result<()> {
     let source = fixture.release(&Recipe { start_ms: 600, ..Recipe::good("release-2") })?;
     let push = fixture.push(&source, policy()).await?;
     let mut watch = fixture.watch(&push);
-    watch.until_phase(HostPhase::Probing).await?;
+    watch.wait_for_phase(HostPhase::Probing).await?;
     for number in 0..3 {
         fixture.fleet.kill(number)?;
     }
     fixture.fleet.start_all()?;
-    let ended = watch.ended().await?;
-    assert_eq!((ended.outcome(), ended.exit_code), (v1::Outcome::Completed, 0), "{ended:#?}{}", watch.seen());
-    fixture.all_on(&push.release.context("missing release")?.id).await?;
+    let ended = watch.wait_for_end().await?;
+    assert_eq!(
+        (ended.outcome(), ended.exit_code),
+        (v1::Outcome::Completed, 0),
+        "{ended:#?}{}",
+        watch.event_log()
+    );
+    fixture.wait_until_all_serve(&push.release.context("missing release")?.id).await?;
     let totals = load.stop().await;
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
-    assert_eq!(fixture.migrations_of("release-2"), 1);
+    assert_eq!(fixture.migration_count("release-2"), 1);
     assert_eq!(watch.gaps, 0);
     Ok(())
 }
@@ -156,7 +178,7 @@ async fn service_survives_agent_and_keeper_crashes() -> Result<()> {
         assert_eq!(service_pid(&fixture.fleet.agents[number])?, before[&fixture.fleet.agents[number].host]);
         fixture.fleet.start(number)?;
     }
-    assert_eq!(fixture.pids().await?, expected, "agents were killed, one after the other");
+    assert_eq!(fixture.pids().await?, expected, "services should survive agent crashes");
 
     fixture.wait_at(leader, "the agent is ready to handle signals", |_| true).await?;
     let status = fixture.fleet.stop(leader).await?;
@@ -164,23 +186,23 @@ async fn service_survives_agent_and_keeper_crashes() -> Result<()> {
     let host = fixture.fleet.agents[leader].host.clone();
     assert_eq!(service_pid(&fixture.fleet.agents[leader])?, before[&host]);
     fixture.fleet.start(leader)?;
-    assert_eq!(fixture.pids().await?, expected, "an agent was stopped gracefully");
+    assert_eq!(fixture.pids().await?, expected, "services should survive an agent's shutdown");
 
     let agent = &fixture.fleet.agents[0];
     let keeper = keeper_of(agent)?;
     signal(keeper, Signal::KILL)?;
-    let renewed = poll_until("another keeper has the service", async || {
-        keeper_of(agent).ok().filter(|now| *now != keeper)
+    let renewed = poll_until("a new keeper supervises the service", async || {
+        keeper_of(agent).ok().filter(|current| *current != keeper)
     });
     renewed.await?;
-    assert_eq!(fixture.pids().await?, expected, "a keeper was killed");
+    assert_eq!(fixture.pids().await?, expected, "services should survive a keeper crash");
 
     // The host with the replaced keeper updates like the others.
     let source = fixture.release(&Recipe::good("release-2"))?;
     let push = fixture.push(&source, policy()).await?;
-    let ended = fixture.watch(&push).ended().await?;
+    let ended = fixture.watch(&push).wait_for_end().await?;
     assert_eq!(ended.exit_code, 0, "{ended:#?}");
-    fixture.all_on(&push.release.context("missing release")?.id).await?;
+    fixture.wait_until_all_serve(&push.release.context("missing release")?.id).await?;
     let totals = load.stop().await;
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
     expected = fixture.pids().await?;
@@ -211,7 +233,7 @@ async fn stopping_leader_hands_over_without_election() -> Result<()> {
     let push = fixture.push_at(witness, &source, Some(policy())).await??;
     // The stopped host uses up the unavailability budget, so the rollout continues only once it is back.
     fixture.fleet.start(leader)?;
-    let ended = fixture.watch(&push).ended().await?;
+    let ended = fixture.watch(&push).wait_for_end().await?;
     assert_eq!(ended.exit_code, 0, "{ended:#?}");
     Ok(())
 }
@@ -223,11 +245,11 @@ async fn silent_holder_keeps_its_slot_and_is_reported() -> Result<()> {
     let source = fixture.release(&Recipe { start_ms: 800, ..Recipe::good("release-2") })?;
     let push = fixture.push(&source, policy()).await?;
     let mut watch = fixture.watch(&push);
-    let holder = watch.until_phase(HostPhase::Probing).await?;
+    let holder = watch.wait_for_phase(HostPhase::Probing).await?;
     let number = fixture.number(&holder)?;
     fixture.fleet.signal(number, Signal::STOP)?;
     let witness = fixture.other_than(&[number])?;
-    let named = |status: &v1::StatusResponse| {
+    let reports_silent_holder = |status: &v1::StatusResponse| {
         web(status).is_some_and(|web| {
             let silent =
                 |hold: &v1::Hold| hold.name == "host_silent" && hold.host.as_deref() == Some(&*holder);
@@ -236,7 +258,7 @@ async fn silent_holder_keeps_its_slot_and_is_reported() -> Result<()> {
             })
         })
     };
-    let status = fixture.wait_at(witness, "a hold names the silent holder", named).await?;
+    let status = fixture.wait_at(witness, "a hold names the silent holder", reports_silent_holder).await?;
     let web = web(&status).context("missing service")?;
     assert_eq!(
         web.slots.as_ref().context("missing slots")?.holders,
@@ -248,10 +270,15 @@ async fn silent_holder_keeps_its_slot_and_is_reported() -> Result<()> {
 
     fixture.fleet.signal(number, Signal::CONT)?;
     let mut watch = fixture.watch(&push);
-    let ended = watch.ended().await?;
-    assert_eq!((ended.outcome(), ended.exit_code), (v1::Outcome::Completed, 0), "{ended:#?}{}", watch.seen());
-    assert_eq!(phase_count(&watch.events, &holder, HostPhase::Starting), 1, "{}", watch.seen());
-    fixture.all_on(&push.release.context("missing release")?.id).await?;
+    let ended = watch.wait_for_end().await?;
+    assert_eq!(
+        (ended.outcome(), ended.exit_code),
+        (v1::Outcome::Completed, 0),
+        "{ended:#?}{}",
+        watch.event_log()
+    );
+    assert_eq!(phase_count(&watch.events, &holder, HostPhase::Starting), 1, "{}", watch.event_log());
+    fixture.wait_until_all_serve(&push.release.context("missing release")?.id).await?;
     let totals = load.stop().await;
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
     Ok(())

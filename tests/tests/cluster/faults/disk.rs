@@ -16,17 +16,17 @@ fn slow_release() -> Recipe {
 
 /// Whether a hold names this unreachable host, either as the next to update or as using up the budget.
 fn reports_silent(status: &v1::StatusResponse, name: &str) -> bool {
-    let names = |hold: &v1::Hold| {
+    let names_host = |hold: &v1::Hold| {
         hold.name == "host_silent" && hold.host.as_deref() == Some(name)
             || hold.name == "budget_spent" && hold.text.contains(&format!("{name}: unreachable"))
     };
-    web(status).is_some_and(|web| web.holds.iter().any(names))
+    web(status).is_some_and(|web| web.holds.iter().any(names_host))
 }
 
 /// Waits for an agent to exit, and checks that its error names the unwritable file and the cause.
-async fn expect_write_failure(fixture: &mut TestFleet, number: usize, cause: &str) -> Result<()> {
-    let what = format!("the agent of {} ends", fixture.fleet.agents[number].host);
-    let status = poll_until(&what, async || fixture.fleet.take_ended(number)).await?;
+async fn assert_write_failure(fixture: &mut TestFleet, number: usize, cause: &str) -> Result<()> {
+    let description = format!("the agent of {} ends", fixture.fleet.agents[number].host);
+    let status = poll_until(&description, async || fixture.fleet.take_exit_status(number)).await?;
     assert_eq!(status.code(), Some(1), "the agent exited with {status}");
     let agent = &fixture.fleet.agents[number];
     let log = std::fs::read_to_string(&agent.log)?;
@@ -48,23 +48,23 @@ async fn check_disk_fault(
     let (mut fixture, mut disks) = TestFleet::with_disks(3).await?;
     let leader = fixture.leader().await?;
     let mut rollout = RolloutUnderLoad::push(&mut fixture, slow_release(), policy()).await?;
-    let holder = rollout.watch.until_phase(HostPhase::Probing).await?;
+    let holder = rollout.watch.wait_for_phase(HostPhase::Probing).await?;
     let victim = if on_leader { leader } else { fixture.number(&holder)? };
     break_disk(&mut disks[victim])?;
-    expect_write_failure(&mut fixture, victim, cause).await?;
+    assert_write_failure(&mut fixture, victim, cause).await?;
     let name = fixture.fleet.agents[victim].host.clone();
     let witness = fixture.other_than(&[victim])?;
-    let named = |status: &v1::StatusResponse| !status.stale && reports_silent(status, &name);
-    fixture.wait_at(witness, "a hold names the host whose agent ended", named).await?;
+    let is_reported = |status: &v1::StatusResponse| !status.stale && reports_silent(status, &name);
+    fixture.wait_at(witness, "a hold names the host whose agent ended", is_reported).await?;
     tests::service_pid(&fixture.fleet.agents[victim]).context("the service should keep running")?;
-    // A restart, as by systemd, fails the same way. The database shrinks when it is closed, so first use up the
-    // space that this freed.
+    // A restarted agent, as under systemd, must fail the same way. The agent's database shrank when it was closed, so
+    // first use up the space that this freed.
     break_disk(&mut disks[victim])?;
     fixture.fleet.start(victim)?;
-    expect_write_failure(&mut fixture, victim, cause).await?;
+    assert_write_failure(&mut fixture, victim, cause).await?;
     disks[victim].repair()?;
     fixture.fleet.start(victim)?;
-    rollout.verify_outcome(&mut fixture).await?;
+    rollout.assert_outcome(&mut fixture).await?;
     Ok(())
 }
 
@@ -98,7 +98,7 @@ async fn staging_waits_for_disk_space() -> Result<()> {
     with_own_mounts(|| async {
         let (mut fixture, mut disks) = TestFleet::with_disks(3).await?;
         // Enough for the small files of an agent and its keeper, not for a release.
-        disks[1].leave_room_for(4)?;
+        disks[1].fill_inodes_leaving(4)?;
         let mut rollout = RolloutUnderLoad::push(&mut fixture, slow_release(), policy()).await?;
         let is_reported = |status: &v1::StatusResponse| {
             host(status, "h2").is_some_and(|host| host.stage_trouble().contains("No space left on device"))
@@ -109,14 +109,14 @@ async fn staging_waits_for_disk_space() -> Result<()> {
         fixture.fleet.wait_for("a hold says why h2 has not staged", tests::WAIT_TIMEOUT, is_reported).await?;
         // Fill the disk before freeing inodes, or staging could succeed in between.
         disks[1].fill_leaving(32 << 20)?;
-        disks[1].make_room_for_files()?;
+        disks[1].free_inodes()?;
         let is_reported = |status: &v1::StatusResponse| {
             host(status, "h2").is_some_and(|host| host.stage_trouble().contains("of free space"))
         };
         fixture.fleet.wait_for("h2 says how much it needs", tests::WAIT_TIMEOUT, is_reported).await?;
         disks[1].repair()?;
         rollout.watch = fixture.watch(&rollout.push);
-        rollout.verify_outcome(&mut fixture).await?;
+        rollout.assert_outcome(&mut fixture).await?;
         Ok(())
     })
     .await

@@ -4,7 +4,7 @@ mod clients;
 mod clocks;
 mod crashes;
 mod disk;
-mod freezes;
 mod harness;
 mod network;
 mod seeded;
+mod stalls;

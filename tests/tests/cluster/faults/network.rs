@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use api::v1::{self, HostPhase};
 use demo::{
     fleet::SERVICE,
-    releases::{Bad, Recipe},
+    releases::{Defect, Recipe},
 };
 use tests::{Network, RolloutUnderLoad, TestFleet, client, host, policy, poll_until, web};
 use tonic::Code;
@@ -21,11 +21,11 @@ async fn disconnect_leader(fault: fn(&Network, usize)) -> Result<()> {
     let (mut fixture, network) = TestFleet::proxied(3).await?;
     let leader = fixture.leader().await?;
     let mut rollout = RolloutUnderLoad::push(&mut fixture, slow_release(), policy()).await?;
-    rollout.watch.until_phase(HostPhase::Probing).await?;
+    rollout.watch.wait_for_phase(HostPhase::Probing).await?;
     fault(&network, leader);
     fixture.wait_for_new_leader(leader).await?;
     network.heal();
-    rollout.verify_outcome(&mut fixture).await?;
+    rollout.assert_outcome(&mut fixture).await?;
     Ok(())
 }
 
@@ -50,28 +50,28 @@ async fn leader_that_cannot_receive_is_replaced() -> Result<()> {
 async fn isolate_holder(recipe: Recipe) -> Result<()> {
     let bad = recipe.bad.is_some();
     let (mut fixture, network) = TestFleet::proxied(3).await?;
-    let before = fixture.answers().await?.pop().context("missing host")?;
+    let before = fixture.served_releases().await?.pop().context("missing host")?;
     let policy = v1::Policy { healthy_deadline_ms: Some(2500), ..policy() };
     let mut rollout = RolloutUnderLoad::push(&mut fixture, recipe, policy).await?;
-    let holder = rollout.watch.until_phase(HostPhase::Probing).await?;
+    let holder = rollout.watch.wait_for_phase(HostPhase::Probing).await?;
     let number = fixture.number(&holder)?;
     network.cut(number);
     let witness = fixture.other_than(&[number])?;
-    let named = |status: &v1::StatusResponse| {
+    let is_reported = |status: &v1::StatusResponse| {
         let silent = |hold: &v1::Hold| hold.name == "host_silent" && hold.host.as_deref() == Some(&*holder);
         !status.stale && web(status).is_some_and(|web| web.holds.iter().any(silent))
     };
-    let status = fixture.wait_at(witness, "a hold names the holder that was cut off", named).await?;
+    let status = fixture.wait_at(witness, "a hold names the holder that was cut off", is_reported).await?;
     let slots = web(&status).and_then(|web| web.slots.clone()).context("missing slots")?;
     assert_eq!(slots.holders, std::slice::from_ref(&holder), "no other host may hold a slot");
-    let last = if bad { before } else { rollout.release()? };
+    let expected = if bad { before } else { rollout.release()? };
     let ip = fixture.fleet.agents[number].address.ip();
     poll_until("the holder has finished alone", async || {
-        tests::answer(ip).await.ok().filter(|now| *now == last)
+        tests::query_release(ip).await.ok().filter(|served| *served == expected)
     })
     .await?;
     network.heal();
-    rollout.verify_outcome(&mut fixture).await?;
+    rollout.assert_outcome(&mut fixture).await?;
     let status = fixture.fleet.status().await?;
     assert!(host(&status, &holder).is_some_and(|host| host.change.is_none()), "{status:#?}");
     Ok(())
@@ -86,7 +86,7 @@ async fn isolated_holder_finishes_its_change() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn isolated_holder_reverts_a_bad_release() -> Result<()> {
-    isolate_holder(Recipe { bad: Some(Bad::Health), ..Recipe::good("release-2") }).await
+    isolate_holder(Recipe { bad: Some(Defect::Health), ..Recipe::good("release-2") }).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -94,14 +94,14 @@ async fn isolated_holder_reverts_a_bad_release() -> Result<()> {
 async fn lagging_agent_does_not_deny_an_unseen_rollout() -> Result<()> {
     let (mut fixture, network) = TestFleet::proxied(3).await?;
     let leader = fixture.leader().await?;
-    let behind = fixture.other_than(&[leader])?;
-    network.cut(behind);
+    let lagging = fixture.other_than(&[leader])?;
+    network.cut(lagging);
     let release = fixture.release(&Recipe::good("release-2"))?;
     let push = fixture.push_at(leader, &release, Some(policy())).await??;
     let request = v1::WatchRequest { service: SERVICE.into(), rollout: Some(push.rollout), after: None };
-    let refused = client(fixture.fleet.agents[behind].address).await?.watch(request).await.err();
+    let refused = client(fixture.fleet.agents[lagging].address).await?.watch(request).await.err();
     let refused = refused.context("the agent accepted a watch of an unseen rollout")?;
-    assert_eq!((refused.code(), tests::exit_of(&refused)), (Code::OutOfRange, Some(69)), "{refused}");
+    assert_eq!((refused.code(), tests::exit_code_of(&refused)), (Code::OutOfRange, Some(69)), "{refused}");
     assert!(
         refused.message().contains(&fixture.fleet.agents[leader].host),
         "the error should name the leader: {refused}"
@@ -116,7 +116,7 @@ async fn rollout_tolerates_200_ms_of_latency() -> Result<()> {
     network.delay(Duration::from_millis(200));
     let policy = v1::Policy { max_unavailable: Some(2), ..policy() };
     let rollout = RolloutUnderLoad::push(&mut fixture, Recipe::good("release-2"), policy).await?;
-    rollout.verify_outcome(&mut fixture).await?;
+    rollout.assert_outcome(&mut fixture).await?;
     Ok(())
 }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use api::v1;
-use demo::releases::{Bad, Recipe};
+use demo::releases::{Defect, Recipe};
 use tests::{
     Network, ProcessFault, Rng, RolloutUnderLoad, TestFleet, Victim, WAIT_TIMEOUT, policy, seeded,
     with_own_mounts,
@@ -18,7 +18,7 @@ use tests::{
 use tokio::time::{Instant, sleep};
 
 /// A release whose steps last long enough for faults to hit them.
-fn random_release(rng: &mut Rng, bad: Option<Bad>) -> Recipe {
+fn random_release(rng: &mut Rng, bad: Option<Defect>) -> Recipe {
     Recipe {
         bad,
         start_ms: rng.pick(&[0, 200, 800]),
@@ -35,22 +35,22 @@ fn random_policy(rng: &mut Rng) -> v1::Policy {
 
 async fn run_with_faults(
     mut rng: Rng,
-    bad: Option<Bad>,
-    draw: fn(&mut Rng, usize) -> Vec<ProcessFault>,
+    bad: Option<Defect>,
+    choose_faults: fn(&mut Rng, usize) -> Vec<ProcessFault>,
 ) -> Result<()> {
     let recipe = random_release(&mut rng, bad);
     let policy = random_policy(&mut rng);
-    let faults = draw(&mut rng, 3);
+    let faults = choose_faults(&mut rng, 3);
     let (mut fixture, _) = TestFleet::serving(3).await?;
     let mut rollout = RolloutUnderLoad::push(&mut fixture, recipe, policy).await?;
     // Killing a keeper can lose a migration's result, which an operator then has to resolve.
-    rollout.migration_unseen =
+    rollout.migration_may_be_unknown =
         faults.iter().any(|fault| matches!(fault.victim, Victim::Keeper(_) | Victim::Both(_)));
     for fault in &faults {
         fault.inject(&mut fixture).await?;
     }
     rollout.watch = fixture.watch(&rollout.push);
-    rollout.verify_outcome(&mut fixture).await?;
+    rollout.assert_outcome(&mut fixture).await?;
     Ok(())
 }
 
@@ -66,7 +66,7 @@ async fn good_rollout_survives_kills() -> Result<()> {
 async fn bad_rollout_fails_safely_despite_kills() -> Result<()> {
     let name = "bad_rollout_fails_safely_despite_kills";
     seeded(name, 1..=3, |mut rng| {
-        let bad = rng.pick(&[Bad::Health, Bad::Exit, Bad::Migrate]);
+        let bad = rng.pick(&[Defect::Health, Defect::Exit, Defect::Migrate]);
         run_with_faults(rng, Some(bad), ProcessFault::kills)
     })
     .await
@@ -74,21 +74,21 @@ async fn bad_rollout_fails_safely_despite_kills() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "stress test"]
-async fn rollout_survives_freezes() -> Result<()> {
-    let name = "rollout_survives_freezes";
+async fn rollout_survives_stalls() -> Result<()> {
+    let name = "rollout_survives_stalls";
     seeded(name, 1..=1, |mut rng| {
-        let bad = rng.pick(&[None, None, Some(Bad::Health), Some(Bad::Exit)]);
-        run_with_faults(rng, bad, ProcessFault::freezes)
+        let bad = rng.pick(&[None, None, Some(Defect::Health), Some(Defect::Exit)]);
+        run_with_faults(rng, bad, ProcessFault::stalls)
     })
     .await
 }
 
-/// Restarts agents that exit during `length`, as systemd would.
-async fn restart_exited(fixture: &mut TestFleet, length: Duration) -> Result<()> {
-    let deadline = Instant::now() + length;
+/// Restarts agents that exit during `duration`, as systemd would.
+async fn restart_exited(fixture: &mut TestFleet, duration: Duration) -> Result<()> {
+    let deadline = Instant::now() + duration;
     while Instant::now() < deadline {
         for number in 0..fixture.fleet.agents.len() {
-            if let Some(status) = fixture.fleet.take_ended(number) {
+            if let Some(status) = fixture.fleet.take_exit_status(number) {
                 eprintln!("the agent of {} ended: {status}", fixture.fleet.agents[number].host);
                 fixture.fleet.start(number)?;
             }
@@ -119,25 +119,25 @@ async fn restart_until_healthy(fixture: &mut TestFleet) -> Result<()> {
 
 /// Fills one host's disk, or makes some of it read-only, for a while.
 async fn run_with_disk_fault(mut rng: Rng) -> Result<()> {
-    let bad = rng.pick(&[None, None, Some(Bad::Health), Some(Bad::Exit), Some(Bad::Migrate)]);
+    let bad = rng.pick(&[None, None, Some(Defect::Health), Some(Defect::Exit), Some(Defect::Migrate)]);
     let recipe = random_release(&mut rng, bad);
     let policy = random_policy(&mut rng);
     let (mut fixture, mut disks) = TestFleet::with_disks(3).await?;
     let mut rollout = RolloutUnderLoad::push(&mut fixture, recipe, policy).await?;
-    rollout.migration_unseen = true;
+    rollout.migration_may_be_unknown = true;
     let victim = rng.index(3);
     sleep(rng.millis(0..=3000)).await;
     let read_only = rng.pick(&[None, None, Some(""), Some("services"), Some("releases")]);
     eprintln!("break the disk of h{}: {read_only:?}", victim + 1);
     match read_only {
-        Some(below) => disks[victim].make_read_only(below)?,
+        Some(subdirectory) => disks[victim].make_read_only(subdirectory)?,
         None => disks[victim].fill()?,
     }
     restart_exited(&mut fixture, rng.millis(200..=5000)).await?;
     disks[victim].repair()?;
     restart_until_healthy(&mut fixture).await?;
     rollout.watch = fixture.watch(&rollout.push);
-    rollout.verify_outcome(&mut fixture).await?;
+    rollout.assert_outcome(&mut fixture).await?;
     Ok(())
 }
 
@@ -149,7 +149,7 @@ async fn rollout_survives_disk_faults() -> Result<()> {
 }
 
 /// Injects random partitions, resets and delays for a few seconds, then heals the network.
-async fn flap(mut rng: Rng, network: &Network) {
+async fn inject_network_faults(mut rng: Rng, network: &Network) {
     for _ in 0..rng.number(4..=12) {
         let host = rng.index(3);
         match rng.number(1..=6) {
@@ -174,13 +174,13 @@ async fn flap(mut rng: Rng, network: &Network) {
 async fn rollout_survives_network_faults() -> Result<()> {
     let name = "rollout_survives_network_faults";
     seeded(name, 1..=1, |mut rng| async move {
-        let bad = rng.pick(&[None, None, Some(Bad::Health), Some(Bad::Exit), Some(Bad::Migrate)]);
+        let bad = rng.pick(&[None, None, Some(Defect::Health), Some(Defect::Exit), Some(Defect::Migrate)]);
         let recipe = random_release(&mut rng, bad);
         let policy = random_policy(&mut rng);
         let (mut fixture, network) = TestFleet::proxied(3).await?;
         let rollout = RolloutUnderLoad::push(&mut fixture, recipe, policy).await?;
-        flap(rng, &network).await;
-        let events = rollout.verify_outcome(&mut fixture).await?;
+        inject_network_faults(rng, &network).await;
+        let events = rollout.assert_outcome(&mut fixture).await?;
         ensure!(!events.is_empty(), "the rollout has no events");
         Ok(())
     })

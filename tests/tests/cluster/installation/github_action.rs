@@ -6,8 +6,8 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use demo::releases::{Bad, Recipe};
-use tests::{Files, TestFleet};
+use demo::releases::{Defect, Recipe};
+use tests::{FileServer, TestFleet};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
@@ -24,7 +24,7 @@ impl Job {
         job
     }
 
-    fn with_download(&self, files: &Files, file: &Path) -> Result<Self> {
+    fn with_download(&self, files: &FileServer, file: &Path) -> Result<Self> {
         let sum = String::from_utf8(Command::new("sha256sum").arg(file).output()?.stdout)?;
         Ok(self.with("cli-url", &files.put(file)?).with("cli-sha256", &sum[..64]))
     }
@@ -66,14 +66,14 @@ async fn action_verifies_download_pushes_and_reports() -> Result<()> {
     let rule = "[people.ci]\nrole = 'deployer'\noidc.claims.repository_id = '7'";
     let mut fixture = TestFleet::headless(1, &format!("{rule}\noidc.issuer = '{}'\n", issuer.url()))?;
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     fixture.serve(&Recipe::good("release-1")).await?;
-    let files = Files::start().await?;
+    let files = FileServer::start().await?;
     let cli = fixture.fleet.cli();
     let tls = cli.get_envs().find(|(name, _)| *name == "DEPLOYINATOR_TLS");
     let tls = tls.and_then(|(_, folder)| folder?.to_str()).context("missing person's certificate")?;
 
-    // A wrapper is downloaded: the program of a debug build would take seconds to pack.
+    // Serve a wrapper script instead of the CLI itself, because packing a debug build would take seconds.
     let program = fixture.dir().join("deployinator");
     let tarball = fixture.dir().join("package.tar.gz");
     fs::write(&program, format!("#!/bin/sh\nexec '{}' \"$@\"\n", cli.get_program().display()))?;
@@ -96,16 +96,16 @@ async fn action_verifies_download_pushes_and_reports() -> Result<()> {
     job.with("timeout", "$(echo 1m) --help").expect_exit(64, &["$(echo 1m) --help"]).await?;
     assert_eq!(fixture.history_at(0).await?.len(), 1, "nothing should be pushed");
 
-    let by_token = Job {
+    let oidc_job = Job {
         environment: issuer.github_environment(&[("repository_id", "7")]),
         ..job.with("oidc", "github")
     };
     issuer.fail_with(&[503, 403]);
-    by_token
+    oidc_job
         .with("tls", &format!("ca:demo:{tls}/ca.crt"))
         .expect_exit(0, &["### Deployinator: completed", "retrying in 2 s", "ci, deployer"])
         .await?;
-    let bad = fixture.release(&Recipe { bad: Some(Bad::Migrate), ..Recipe::good("release-3") })?;
+    let bad = fixture.release(&Recipe { bad: Some(Defect::Migrate), ..Recipe::good("release-3") })?;
     job.with_download(&files, &program)?
         .with("release", &bad)
         .expect_exit(1, &["### Deployinator: failed", "migration"])
@@ -121,28 +121,28 @@ async fn github_outage_fails_only_jobs_that_need_a_token() -> Result<()> {
     let rule = "[people.ci]\nrole = 'deployer'\noidc.claims.repository_id = '7'";
     let mut fixture = TestFleet::headless(1, &format!("{rule}\noidc.issuer = '{}'\n", issuer.url()))?;
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     let tls = format!("ca:demo:{}/h1.tls/ca.crt", fixture.dir().display());
     let variables = || issuer.github_environment(&[("repository_id", "7")]);
-    let mut known = tokio::process::Command::from(fixture.fleet.cli());
-    known.args(["whoami", "--oidc", "github", "--tls", &tls]).envs(variables());
-    known.env("XDG_CONFIG_HOME", fixture.dir().join("job"));
-    ensure!(known.output().await?.status.success());
+    let mut whoami = tokio::process::Command::from(fixture.fleet.cli());
+    whoami.args(["whoami", "--oidc", "github", "--tls", &tls]).envs(variables());
+    whoami.env("XDG_CONFIG_HOME", fixture.dir().join("job"));
+    ensure!(whoami.output().await?.status.success());
 
     issuer.fail_with(&[503; 100]);
-    let output = known.output().await?;
+    let output = whoami.output().await?;
     ensure!(output.status.success() && output.stderr.is_empty(), "{output:?}");
 
-    // With a new key, the job needs a token while the agent is waiting.
+    // Delete the job's key. The agent does not know the new key, so the job needs a token in the middle of its call.
     for file in fs::read_dir(fixture.dir().join("job/deployinator/keys/demo"))? {
         let path = file?.path();
         if path.extension().is_some_and(|extension| extension == "key") {
             fs::remove_file(path)?;
         }
     }
-    let forgotten = tokio::spawn(known.output());
+    let with_new_key = tokio::spawn(whoami.output());
 
-    let files = Files::start().await?;
+    let files = FileServer::start().await?;
     let program = fixture.dir().join("deployinator");
     fs::write(
         &program,
@@ -156,7 +156,7 @@ async fn github_outage_fails_only_jobs_that_need_a_token() -> Result<()> {
         .with("release", "/unused")
         .expect_exit(69, &["### Deployinator: unavailable", "6 attempts failed", "503"])
         .await?;
-    let output = forgotten.await??;
+    let output = with_new_key.await??;
     let stderr = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.code() == Some(69) && stderr.contains("retrying in 8 s"), "{output:?}");
     Ok(())
@@ -167,10 +167,10 @@ async fn github_outage_fails_only_jobs_that_need_a_token() -> Result<()> {
 async fn action_passes_services_and_downtime() -> Result<()> {
     let mut fixture = TestFleet::headless(1, "[service.worker]\nport = 8180\n")?;
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     tests::wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL))
         .await?;
-    let files = Files::start().await?;
+    let files = FileServer::start().await?;
     let cli = fixture.fleet.cli();
     let tls = cli.get_envs().find(|(name, _)| *name == "DEPLOYINATOR_TLS");
     let tls = tls.and_then(|(_, folder)| folder?.to_str()).context("missing person's certificate")?;
@@ -192,11 +192,11 @@ async fn action_passes_services_and_downtime() -> Result<()> {
     ] {
         let job = job.with("release", &fixture.release(&Recipe::good(name))?);
         job.with("service", services).with("downtime", downtime).expect_exit(0, &[options]).await?;
-        assert_eq!(fixture.migrations_of(name), 1);
+        assert_eq!(fixture.migration_count(name), 1);
     }
     let job = job.with("release", &fixture.release(&Recipe::good("three"))?);
     job.with("downtime", "yes").expect_exit(64, &["downtime must be true or false"]).await?;
-    // The name is valid, so the refusal is the fleet's: it has no [system].
+    // The action accepts `@system` as a service. The fleet refuses it, because its configuration has no [system] table.
     job.with("service", "@system").expect_exit(5, &["--service=@system -- "]).await
 }
 
@@ -216,21 +216,21 @@ async fn action_uses_cli_on_path_with_release_options() -> Result<()> {
     let key = key.to_str().context("missing path")?;
 
     let job_with_cli = job(format!("{}:{}", dir.path().display(), env::var("PATH")?));
-    let pushed =
+    let expected_command =
         format!("ec2:shop push --wait --nix-key={key} --manifest=a b --platform=linux/arm64 -- ./result");
     job_with_cli
         .with("nix-key", key)
         .with("manifest", "a b")
         .with("platform", "linux/arm64")
-        .expect_exit(1, &[&pushed])
+        .expect_exit(1, &[&expected_command])
         .await?;
     job_with_cli.with("nix-key", "cache-1:secret").expect_exit(64, &["must name a readable file"]).await?;
     job_with_cli.with("cli-sha256", &"0".repeat(64)).expect_exit(64, &["set cli-url too"]).await?;
 
-    let others = env::split_paths(&env::var("PATH")?)
+    let path_without_cli = env::split_paths(&env::var("PATH")?)
         .filter(|folder| !folder.join("deployinator").exists())
         .collect::<Vec<_>>();
-    job(env::join_paths(others)?.to_string_lossy().into_owned())
+    job(env::join_paths(path_without_cli)?.to_string_lossy().into_owned())
         .expect_exit(64, &["is not on the PATH"])
         .await
 }

@@ -10,21 +10,22 @@ use std::{
 
 use anyhow::{Result, ensure};
 use tempfile::TempDir;
-use tests::{Certificate, Files};
+use tests::{Certificate, FileServer};
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging/install.sh");
 
-struct Site {
+struct DownloadSite {
     dir: TempDir,
-    files: Files,
+    files: FileServer,
 }
 
-impl Site {
+impl DownloadSite {
     async fn start(has_tls: bool) -> Result<Self> {
         let dir = tempfile::tempdir()?;
         let certificate = Certificate::new()?;
         fs::write(dir.path().join("ca.pem"), certificate.pem())?;
-        let files = if has_tls { Files::start_tls(&certificate).await? } else { Files::start().await? };
+        let files =
+            if has_tls { FileServer::start_tls(&certificate).await? } else { FileServer::start().await? };
         Ok(Self { dir, files })
     }
 
@@ -47,7 +48,7 @@ impl Site {
         Ok(fs::read_to_string(dir.join("SHA256SUMS"))?[..64].to_owned())
     }
 
-    /// Makes the script see Apple silicon, and tools that refuse GNU's options or print as BSD's do.
+    /// Simulates macOS on Apple silicon, with stub tools that reject GNU options or format their output like BSD tools.
     fn pretend_macos(&self) -> Result<()> {
         let tools = self.dir.path().join("tools");
         let path = env::var("PATH")?;
@@ -77,8 +78,8 @@ impl Site {
         Ok(())
     }
 
-    /// The installed CLI, which must be all that is left in the prefix.
-    fn installed(&self) -> Result<String> {
+    /// Returns the content of the installed CLI. Fails if the script has left temporary files in the prefix.
+    fn installed_cli(&self) -> Result<String> {
         ensure!(fs::read_dir(self.prefix())?.count() == 1, "temporary files are left");
         Ok(fs::read_to_string(self.prefix().join("bin/deployinator"))?)
     }
@@ -87,7 +88,7 @@ impl Site {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs curl"]
 async fn only_verified_working_tarballs_are_installed() -> Result<()> {
-    let site = Site::start(true).await?;
+    let site = DownloadSite::start(true).await?;
     site.install(&[], 69, "cannot download SHA256SUMS").await?;
     site.publish("other", "echo foreign")?;
     site.install(&[], 69, "lists no tarball").await?;
@@ -105,17 +106,17 @@ async fn only_verified_working_tarballs_are_installed() -> Result<()> {
     site.install(&[], 65, "nothing was installed").await?;
     let sum = site.publish(ARCH, "echo second")?;
     site.install(&["--sha256", &"0".repeat(64)], 65, &sum).await?;
-    assert!(site.installed()?.contains("first"));
+    assert!(site.installed_cli()?.contains("first"));
 
     site.install(&[], 0, "installed second in").await?;
-    assert!(site.installed()?.contains("second"));
+    assert!(site.installed_cli()?.contains("second"));
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs curl"]
 async fn plain_http_needs_a_checksum() -> Result<()> {
-    let site = Site::start(false).await?;
+    let site = DownloadSite::start(false).await?;
     let sum = site.publish(ARCH, "echo first")?;
     site.install(&[], 64, "is not authenticated").await?;
     site.install(&["--sha256"], 64, "needs a value").await?;
@@ -125,8 +126,8 @@ async fn plain_http_needs_a_checksum() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs curl"]
-async fn linux_and_macos_take_only_their_own_tarballs() -> Result<()> {
-    let site = Site::start(true).await?;
+async fn linux_and_macos_install_only_their_own_tarballs() -> Result<()> {
+    let site = DownloadSite::start(true).await?;
     site.publish(&format!("{ARCH}-darwin"), "echo mac")?;
     site.install(&[], 69, "lists no tarball").await?;
 
@@ -136,7 +137,7 @@ async fn linux_and_macos_take_only_their_own_tarballs() -> Result<()> {
     for version in ["first", "second"] {
         site.publish("aarch64-darwin", &format!("echo {version}"))?;
         site.install(&[], 0, &format!("installed {version} in")).await?;
-        assert!(site.installed()?.contains(version));
+        assert!(site.installed_cli()?.contains(version));
     }
     site.install(&["--sha256", &"0".repeat(64)], 65, "nothing was installed").await
 }

@@ -37,7 +37,7 @@ async fn first_policy_applies_before_the_first_release() -> Result<()> {
     fs::write(&file, "soak = '123ms'\nafter_canary = 'together'\n")?;
     let mut fixture = TestFleet::with_service_config(2, &format!("first_policy = {file:?}\n")).await?;
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     wait_for_output(&fixture, "policy show --service web", "123ms").await?;
     fixture.serve(&Recipe::good("r1")).await?;
     assert!(
@@ -51,8 +51,8 @@ async fn first_policy_applies_before_the_first_release() -> Result<()> {
 async fn push_reports_overrides_and_sets_root_variable() -> Result<()> {
     let (fixture, _) = TestFleet::serving(1).await?;
     fixture.set_policy("").await?;
-    let first = r#"echo "$DEPLOYINATOR_ROOT" > tmp/root"#.to_owned();
-    let release = fixture.release(&Recipe { first, ..Recipe::good("r2") })?;
+    let prelude = r#"echo "$DEPLOYINATOR_ROOT" > tmp/root"#.to_owned();
+    let release = fixture.release(&Recipe { prelude, ..Recipe::good("r2") })?;
     fs::write(
         format!("{release}/deployinator.toml"),
         "version = 1\n[service.web]\nprobe = { kind = 'http', path = '/up' }\nwritable = ['tmp']\n",

@@ -7,7 +7,7 @@ use demo::{releases::Recipe, trust};
 use tests::{AgentCommand, TestFleet, client, policy, poll_until, service_pid, web};
 
 /// A configured fleet that was never started, and the command for its first agent.
-fn unstarted(hosts: usize) -> Result<(TestFleet, AgentCommand)> {
+fn unstarted_fleet(hosts: usize) -> Result<(TestFleet, AgentCommand)> {
     let fixture = TestFleet::headless(hosts, "")?;
     let daemon = AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[0].config);
     Ok((fixture, daemon))
@@ -22,37 +22,37 @@ fn assert_contains_all(output: &str, expected: &[&str]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_config_reports_all_problems() -> Result<()> {
-    let (fixture, daemon) = unstarted(1)?;
+    let (fixture, daemon) = unstarted_fleet(1)?;
     daemon.replace("bootstrap_expect = 1", "bootstrap_expect = 0\nbootstrap = true")?;
     daemon.replace("port = 8100", "port = 810000")?;
     daemon.replace("heartbeat = \"200ms\"", "heartbeat = \"200\"")?;
     let file = daemon.config.display().to_string();
-    let ended = daemon.run_to_exit().await?;
-    assert_eq!(ended.code, 64, "{ended:#?}");
+    let result = daemon.run_to_exit().await?;
+    assert_eq!(result.code, 64, "{result:#?}");
     for key in ["cluster.bootstrap_expect", "cluster.bootstrap", "service.web.port", "timers.heartbeat"] {
-        let is_reported = ended.output.lines().any(|line| line.contains(&format!("{file}: {key}: ")));
-        assert!(is_reported, "{key} is not reported: {}", ended.output);
+        let is_reported = result.output.lines().any(|line| line.contains(&format!("{file}: {key}: ")));
+        assert!(is_reported, "{key} is not reported: {}", result.output);
     }
     assert!(!fixture.fleet.agents[0].state.exists(), "the state directory must not be created");
 
     fs::write(&daemon.config, "[agent\n")?;
-    let ended = daemon.run_to_exit().await?;
-    assert_eq!(ended.code, 64, "{ended:#?}");
-    assert_contains_all(&ended.output, &[&format!("{file}:1")]);
+    let result = daemon.run_to_exit().await?;
+    assert_eq!(result.code, 64, "{result:#?}");
+    assert_contains_all(&result.output, &[&format!("{file}:1")]);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn build_without_aws_refuses_aws_settings() -> Result<()> {
-    let (fixture, mut daemon) = unstarted(1)?;
+    let (fixture, mut daemon) = unstarted_fleet(1)?;
     // If the program is an AWS build by mistake, the test must fail without reaching AWS.
-    let nowhere =
+    let closed_endpoints =
         ["AWS_EC2_METADATA_SERVICE_ENDPOINT", "AWS_ENDPOINT_URL"].map(|name| (name, "http://127.0.0.1:1"));
-    let empty = ["AWS_CONFIG_FILE", "AWS_SHARED_CREDENTIALS_FILE"].map(|name| (name, "/dev/null"));
-    daemon
-        .environment
-        .extend(nowhere.into_iter().chain(empty).map(|(name, value)| (name.into(), value.into())));
+    let empty_files = ["AWS_CONFIG_FILE", "AWS_SHARED_CREDENTIALS_FILE"].map(|name| (name, "/dev/null"));
+    daemon.environment.extend(
+        closed_endpoints.into_iter().chain(empty_files).map(|(name, value)| (name.into(), value.into())),
+    );
     let plain = fs::read_to_string(&daemon.config)?;
     let arn = "arn:aws:elasticloadbalancing:eu-west-1:123456789012:targetgroup/api/1";
     let services = format!(
@@ -71,14 +71,14 @@ async fn build_without_aws_refuses_aws_settings() -> Result<()> {
         (ec2.as_str(), &["inventory.kind = \"ec2\""]),
     ] {
         fs::write(&daemon.config, text)?;
-        let refuses = |ended: tests::Ended| {
-            assert_eq!(ended.code, 64, "{ended:#?}");
-            assert_contains_all(&ended.output, keys);
-            let refusals = ended.output.lines().filter(|line| line.starts_with("deployinatord: "));
-            assert_eq!(refusals.count(), keys.len(), "{ended:#?}");
+        let assert_refused = |result: tests::AgentExit| {
+            assert_eq!(result.code, 64, "{result:#?}");
+            assert_contains_all(&result.output, keys);
+            let refusals = result.output.lines().filter(|line| line.starts_with("deployinatord: "));
+            assert_eq!(refusals.count(), keys.len(), "{result:#?}");
         };
-        refuses(daemon.check().await?);
-        refuses(daemon.run_to_exit().await?);
+        assert_refused(daemon.check().await?);
+        assert_refused(daemon.run_to_exit().await?);
     }
     Ok(())
 }
@@ -86,7 +86,7 @@ async fn build_without_aws_refuses_aws_settings() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn plaintext_beyond_loopback_requires_insecure() -> Result<()> {
-    let (_fixture, daemon) = unstarted(1)?;
+    let (_fixture, daemon) = unstarted_fleet(1)?;
     let text = fs::read_to_string(&daemon.config)?;
     let address = text
         .split("listen = \"")
@@ -97,41 +97,41 @@ async fn plaintext_beyond_loopback_requires_insecure() -> Result<()> {
     let after = after.split_once("[people").context("missing people table")?.1;
     let plaintext = format!("{before}[people{after}");
     fs::write(&daemon.config, plaintext.replace(address, "192.0.2.1"))?;
-    let ended = daemon.run_to_exit().await?;
-    assert_eq!(ended.code, 64, "{ended:#?}");
-    assert_contains_all(&ended.output, &["agent.listen", "loopback", "transport.tls", "transport.insecure"]);
+    let result = daemon.run_to_exit().await?;
+    assert_eq!(result.code, 64, "{result:#?}");
+    assert_contains_all(&result.output, &["agent.listen", "loopback", "transport.tls", "transport.insecure"]);
 
     let allowed = fs::read_to_string(&daemon.config)? + "\n[transport]\ninsecure = true\n";
     fs::write(&daemon.config, allowed)?;
-    let ended = daemon.run_to_exit().await?;
-    assert_eq!(ended.code, 1, "the agent should fail only when it binds the address: {ended:#?}");
-    assert_contains_all(&ended.output, &["neither encrypted nor authenticated", "192.0.2.1"]);
+    let result = daemon.run_to_exit().await?;
+    assert_eq!(result.code, 1, "the agent should fail only when it binds the address: {result:#?}");
+    assert_contains_all(&result.output, &["neither encrypted nor authenticated", "192.0.2.1"]);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn unusable_state_directory_is_refused() -> Result<()> {
-    let (mut fixture, daemon) = unstarted(1)?;
+    let (mut fixture, daemon) = unstarted_fleet(1)?;
     let state = fixture.fleet.agents[0].state.clone();
     let name = state.display().to_string();
 
     fs::write(&state, "a file")?;
-    let ended = daemon.run_to_exit().await?;
-    assert_eq!(ended.code, 1, "{ended:#?}");
-    assert_contains_all(&ended.output, &[&name, "not writable"]);
+    let result = daemon.run_to_exit().await?;
+    assert_eq!(result.code, 1, "{result:#?}");
+    assert_contains_all(&result.output, &[&name, "not writable"]);
     fs::remove_file(&state)?;
 
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
-    let ended = daemon.run_to_exit().await?;
-    assert_eq!(ended.code, 1, "{ended:#?}");
-    assert_contains_all(&ended.output, &[&name, "in use by another agent", "stop that one first"]);
+    fixture.fleet.wait_until_formed().await?;
+    let result = daemon.run_to_exit().await?;
+    assert_eq!(result.code, 1, "{result:#?}");
+    assert_contains_all(&result.output, &[&name, "in use by another agent", "stop that one first"]);
     fixture.fleet.stop(0).await?;
 
     let identity = state.join("identity.json");
     let original = fs::read_to_string(&identity)?;
-    let refused = [
+    let cases = [
         (original.replace("\"format\": 1", "\"format\": 999"), vec!["format 999", "newer"]),
         (original.replace("\"h1\"", "\"h7\""), vec!["belongs to host h7", "this is h1", "its own directory"]),
         (
@@ -139,16 +139,16 @@ async fn unusable_state_directory_is_refused() -> Result<()> {
             vec!["identity.json", "damaged", "cannot be repaired automatically"],
         ),
     ];
-    for (text, expected) in refused {
+    for (text, expected) in cases {
         fs::write(&identity, &text)?;
-        let ended = daemon.run_to_exit().await?;
-        assert_eq!(ended.code, 1, "{ended:#?}");
-        assert_contains_all(&ended.output, &expected);
+        let result = daemon.run_to_exit().await?;
+        assert_eq!(result.code, 1, "{result:#?}");
+        assert_contains_all(&result.output, &expected);
         assert_eq!(fs::read_to_string(&identity)?, text, "the file must be unchanged");
     }
     fs::write(&identity, &original)?;
     fixture.fleet.start(0)?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     Ok(())
 }
 
@@ -172,9 +172,9 @@ async fn damaged_state_stops_agent_but_not_service() -> Result<()> {
             fs::write(&path, damaged)?;
             // The second start fails the same way, because the first repaired nothing.
             for _ in 0..2 {
-                let ended = daemon.run_to_exit().await?;
-                assert_eq!(ended.code, 1, "{file}: {ended:#?}");
-                assert_contains_all(&ended.output, &[file, "damaged", hint]);
+                let result = daemon.run_to_exit().await?;
+                assert_eq!(result.code, 1, "{file}: {result:#?}");
+                assert_contains_all(&result.output, &[file, "damaged", hint]);
                 assert_eq!(service_pid(agent)?, pids["h1"], "the service should keep running");
             }
         }
@@ -184,19 +184,19 @@ async fn damaged_state_stops_agent_but_not_service() -> Result<()> {
     assert_eq!(fixture.pids().await?, pids, "the agent should adopt its service once the files are restored");
     let source = fixture.release(&Recipe::good("release-2"))?;
     let push = fixture.push(&source, policy()).await?;
-    assert_eq!(fixture.watch(&push).ended().await?.exit_code, 0);
+    assert_eq!(fixture.watch(&push).wait_for_end().await?.exit_code, 0);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn address_in_use_is_reported() -> Result<()> {
-    let (fixture, daemon) = unstarted(1)?;
+    let (fixture, daemon) = unstarted_fleet(1)?;
     let address = fixture.fleet.agents[0].address;
     let _taken = TcpListener::bind(address)?;
-    let ended = daemon.run_to_exit().await?;
-    assert_eq!(ended.code, 1, "{ended:#?}");
-    assert_contains_all(&ended.output, &[&address.to_string(), "in use"]);
+    let result = daemon.run_to_exit().await?;
+    assert_eq!(result.code, 1, "{result:#?}");
+    assert_contains_all(&result.output, &[&address.to_string(), "in use"]);
     Ok(())
 }
 
@@ -229,7 +229,7 @@ async fn cluster_name_mismatch_prevents_joining() -> Result<()> {
             .status(api::v1::StatusRequest { service: None })
             .await
             .expect_err("the agent has no cluster");
-        assert_eq!(tests::exit_of(&refusal), Some(69), "{refusal:?}");
+        assert_eq!(tests::exit_code_of(&refusal), Some(69), "{refusal:?}");
         assert!(refusal.message().contains(other), "the error should name the missing host: {refusal:?}");
     }
     Ok(())
@@ -262,8 +262,8 @@ async fn duplicate_host_id_is_refused() -> Result<()> {
 
     let source = fixture.release(&Recipe::good("release-2"))?;
     let push = fixture.push(&source, policy()).await?;
-    let ended = fixture.watch_without(&push, &[duplicate]).ended().await?;
-    assert_eq!(ended.exit_code, 0, "{ended:#?}");
+    let result = fixture.watch_without(&push, &[duplicate]).wait_for_end().await?;
+    assert_eq!(result.exit_code, 0, "{result:#?}");
     assert!(
         service_pid(&fixture.fleet.agents[duplicate]).is_err(),
         "the duplicate must not start the service"

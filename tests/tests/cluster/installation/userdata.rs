@@ -11,7 +11,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use fakeaws::{Control, Fault, FaultKind, NewInstance, Options, Server, Settings};
 use rustix::process::{Pid, Signal};
-use tests::{Files, poll_until, signal, userdata};
+use tests::{FileServer, poll_until, signal, userdata};
 
 const CONFIG: &str = "[cluster]\nname = \"it's ${one}\"\n";
 /// Replaces a program that would change this machine, and records its arguments.
@@ -32,9 +32,9 @@ impl Host {
         let id = cloud.control().launch(&new).await?.id;
         let host = Self { dir: tempfile::tempdir()?, cloud, id };
         fs::create_dir(host.path("bin"))?;
-        host.program("systemctl", RECORDING_STUB)?;
-        host.program("deployinatord", RECORDING_STUB)?;
-        host.program("sleep", "#!/bin/sh\nexec /bin/sleep 0.1\n")?;
+        host.install_program("systemctl", RECORDING_STUB)?;
+        host.install_program("deployinatord", RECORDING_STUB)?;
+        host.install_program("sleep", "#!/bin/sh\nexec /bin/sleep 0.1\n")?;
         Ok(host)
     }
 
@@ -42,7 +42,7 @@ impl Host {
         self.dir.path().join(path)
     }
 
-    fn program(&self, name: &str, text: &str) -> Result<()> {
+    fn install_program(&self, name: &str, text: &str) -> Result<()> {
         let path = self.path("bin").join(name);
         fs::write(&path, text)?;
         fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).context("create a program")
@@ -78,24 +78,24 @@ impl Host {
         fs::read_to_string(self.path("output")).unwrap_or_default()
     }
 
-    async fn wait_for_success(&self, mut running: Child) -> Result<()> {
-        let status = tokio::task::spawn_blocking(move || running.wait()).await??;
+    async fn wait_for_success(&self, mut child: Child) -> Result<()> {
+        let status = tokio::task::spawn_blocking(move || child.wait()).await??;
         ensure!(status.success(), "{status}: {}", self.output());
         Ok(())
     }
 
     /// Returns and clears the calls that the stubs have recorded.
-    fn calls(&self) -> String {
+    fn take_calls(&self) -> String {
         let calls = fs::read_to_string(self.path("calls")).unwrap_or_default();
         let _ = fs::remove_file(self.path("calls"));
         calls
     }
 }
 
-/// Stops a script. `timeout` forwards the signal.
-fn stop(mut running: Child) -> Result<()> {
-    signal(Pid::from_child(&running), Signal::TERM)?;
-    running.wait().map(drop).context("wait for the script")
+/// Stops a script. The child is the `timeout` command, which forwards the signal to the script.
+fn stop(mut child: Child) -> Result<()> {
+    signal(Pid::from_child(&child), Signal::TERM)?;
+    child.wait().map(drop).context("wait for the script")
 }
 
 fn run_checked(command: &mut Command) -> Result<Output> {
@@ -125,7 +125,7 @@ fn script(url: &str, sum: &str) -> Result<String> {
 #[ignore = "needs curl"]
 async fn package_installs_once_despite_truncated_download() -> Result<()> {
     let host = Host::new(None).await?;
-    let files = Files::start().await?;
+    let files = FileServer::start().await?;
     let (file, sum) = package(host.dir.path(), "one")?;
     let script = script(&files.put(&file)?, &sum)?;
     files.truncate_responses(1);
@@ -133,16 +133,16 @@ async fn package_installs_once_despite_truncated_download() -> Result<()> {
     assert!(host.output().contains("tries again in 2 s"), "{}", host.output());
     assert_eq!(fs::read_to_string(host.path("etc/deployinator/20-fleet.toml"))?, format!("{CONFIG}\n"));
     assert_eq!(fs::read_to_string(host.path("usr/local/bin/deployinatord"))?, "one");
-    let started = "deployinatord check\nsystemctl daemon-reload\nsystemctl enable deployinatord\nsystemctl restart deployinatord\n";
-    assert_eq!(host.calls(), format!("{started}deployinatord check --help\n"));
-    assert!(!host.output().contains("join"), "an agent without --connect cannot tell");
+    let startup_calls = "deployinatord check\nsystemctl daemon-reload\nsystemctl enable deployinatord\nsystemctl restart deployinatord\n";
+    assert_eq!(host.take_calls(), format!("{startup_calls}deployinatord check --help\n"));
+    assert!(!host.output().contains("join"), "without --connect, the script should not report on joining");
 
-    // A second run keeps later changes, and does not restart the agent.
+    // A second run keeps files that have changed since the first, and does not restart the agent.
     fs::write(host.path("usr/local/bin/deployinatord"), "newer")?;
     host.wait_for_success(host.start(&script)?).await?;
     assert!(host.output().ends_with("this host is set up already\n"), "{}", host.output());
     assert_eq!(fs::read_to_string(host.path("usr/local/bin/deployinatord"))?, "newer");
-    assert_eq!(host.calls(), "");
+    assert_eq!(host.take_calls(), "");
     Ok(())
 }
 
@@ -151,14 +151,14 @@ async fn package_installs_once_despite_truncated_download() -> Result<()> {
 async fn s3_errors_are_reported_and_retried() -> Result<()> {
     let host = Host::new(Some("host")).await?;
     let (file, sum) = package(host.dir.path(), "one")?;
-    let fault = Fault::of("imds:api/token", FaultKind::Drop);
+    let fault = Fault::new("imds:api/token", FaultKind::Drop);
     host.cloud().add_fault(&fault).await?;
-    let running = host.start(&script("s3://packages/a/package.tar.gz", &sum)?)?;
+    let child = host.start(&script("s3://packages/a/package.tar.gz", &sum)?)?;
     host.wait_for_output("no instance metadata at http://").await?;
     host.wait_for_output("raise their hop limit to 2").await?;
     host.cloud().clear_faults().await?;
     host.wait_for_output("answered 404 NoSuchBucket").await?;
-    host.cloud().add_fault(&Fault::of("s3:GetObject", FaultKind::Denied)).await?;
+    host.cloud().add_fault(&Fault::new("s3:GetObject", FaultKind::Denied)).await?;
     host.cloud().put_object("packages", "a/package.tar.gz", b"another".to_vec()).await?;
     host.wait_for_output(
         "answered 403 AccessDenied: let this host read it; in S3, its role needs s3:GetObject",
@@ -166,13 +166,13 @@ async fn s3_errors_are_reported_and_retried() -> Result<()> {
     .await?;
     host.cloud().clear_faults().await?;
     // Sign the request with the wrong secret key.
-    host.program("curl", "#!/bin/sh\nPATH=${PATH#*:}\nsed s/not-a-secret/another/ | curl \"$@\"\n")?;
+    host.install_program("curl", "#!/bin/sh\nPATH=${PATH#*:}\nsed s/not-a-secret/another/ | curl \"$@\"\n")?;
     host.wait_for_output("answered 403 SignatureDoesNotMatch: offer it by https:// if this stays so").await?;
     fs::remove_file(host.path("bin/curl"))?;
     host.wait_for_output(&format!("and not {sum}: upload that package again")).await?;
     assert!(!host.path("usr").exists(), "the package was installed despite a wrong checksum");
     host.cloud().put_object("packages", "a/package.tar.gz", fs::read(file)?).await?;
-    host.wait_for_success(running).await?;
+    host.wait_for_success(child).await?;
     assert_eq!(fs::read_to_string(host.path("usr/local/bin/deployinatord"))?, "one");
     Ok(())
 }
@@ -196,18 +196,18 @@ async fn s3_keys_are_escaped() -> Result<()> {
 #[ignore = "needs curl"]
 async fn interrupted_install_finishes_on_next_boot() -> Result<()> {
     let host = Host::new(None).await?;
-    let files = Files::start().await?;
+    let files = FileServer::start().await?;
     let (file, sum) = package(host.dir.path(), "one")?;
-    let each_boot = host.path("var/lib/cloud/scripts/per-boot");
-    fs::create_dir_all(&each_boot)?;
+    let per_boot_dir = host.path("var/lib/cloud/scripts/per-boot");
+    fs::create_dir_all(&per_boot_dir)?;
     let url = format!("{}/releases/package.tar.gz", files.url());
     let first = host.start(&script(&url, &sum)?)?;
     host.wait_for_output("answered 404").await?;
     stop(first)?;
     files.put(&file)?;
-    let next = each_boot.join("deployinator");
-    host.wait_for_success(host.start(&fs::read_to_string(&next)?)?).await?;
-    assert!(!next.exists(), "the per-boot script was not removed");
+    let per_boot_script = per_boot_dir.join("deployinator");
+    host.wait_for_success(host.start(&fs::read_to_string(&per_boot_script)?)?).await?;
+    assert!(!per_boot_script.exists(), "the per-boot script was not removed");
     assert_eq!(fs::read_to_string(host.path("usr/local/bin/deployinatord"))?, "one");
     Ok(())
 }
@@ -220,18 +220,18 @@ case $2 in
 --help) echo "  --connect" ;;
 --connect) echo "ok: identity: fine"; [ -e "$DESTDIR/allowed" ] || { echo "failed: inventory: denied"; exit 69; } ;;
 esac"#;
-    let files = Files::start().await?;
+    let files = FileServer::start().await?;
     for is_fixed in [true, false] {
         let host = Host::new(None).await?;
-        host.program("deployinatord", AGENT)?;
+        host.install_program("deployinatord", AGENT)?;
         let (file, sum) = package(host.dir.path(), "one")?;
         let script = script(&files.put(&file)?, &sum)?;
-        let running = host.start(&script)?;
+        let child = host.start(&script)?;
         host.wait_for_output("deployinator: failed: inventory: denied").await?;
         if is_fixed {
             fs::write(host.path("allowed"), "")?;
         }
-        host.wait_for_success(running).await?;
+        host.wait_for_success(child).await?;
         let output = host.output();
         assert_eq!(output.contains("has joined"), is_fixed, "{output}");
         assert!(output.matches("failed: ").count() == 1 && !output.contains("ok: "), "{output}");
@@ -246,14 +246,14 @@ esac"#;
 #[ignore = "needs curl"]
 async fn bad_package_type_and_missing_role_are_reported() -> Result<()> {
     let host = Host::new(None).await?;
-    let mut running = host.start(&script("https://example.com/deployinator.rpm?x=1", "0")?)?;
-    ensure!(running.wait()?.code() == Some(1), "{}", host.output());
+    let mut child = host.start(&script("https://example.com/deployinator.rpm?x=1", "0")?)?;
+    ensure!(child.wait()?.code() == Some(1), "{}", host.output());
     assert!(host.output().contains("deployinator.rpm: package_url must end in .deb or .tar.gz"));
     assert!(!host.path("etc").exists());
 
-    let running = host.start(&script("s3://packages/package.tar.gz", "0")?)?;
+    let child = host.start(&script("s3://packages/package.tar.gz", "0")?)?;
     host.wait_for_output("this instance has no role: give it an instance profile").await?;
-    stop(running)
+    stop(child)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -265,8 +265,8 @@ async fn nixos_switches_once_to_system_named_in_s3() -> Result<()> {
     fs::create_dir_all(&profiles)?;
     fs::create_dir_all(system.join("bin"))?;
     symlink(&system, profiles.join("system"))?;
-    host.program("nix-env", &format!("{RECORDING_STUB}[ -e \"$DESTDIR/cache\" ]\n"))?;
-    host.program("switch-to-configuration", RECORDING_STUB)?;
+    host.install_program("nix-env", &format!("{RECORDING_STUB}[ -e \"$DESTDIR/cache\" ]\n"))?;
+    host.install_program("switch-to-configuration", RECORDING_STUB)?;
     fs::rename(host.path("bin/switch-to-configuration"), system.join("bin/switch-to-configuration"))?;
     let variables = [
         ("config", CONFIG),
@@ -276,14 +276,14 @@ async fn nixos_switches_once_to_system_named_in_s3() -> Result<()> {
     ];
     let script = userdata("nixos.sh.tftpl", &variables)?;
     host.cloud().put_object("ci", "system", b"nothing\n".to_vec()).await?;
-    let running = host.start(&script)?;
+    let child = host.start(&script)?;
     host.wait_for_output("s3://ci/system: names no store path").await?;
     let build_result = br#"[{"drvPath":"/nix/store/a-system.drv","outputs":{"out":"/nix/store/b-system"}}]"#;
     host.cloud().put_object("ci", "system", build_result.to_vec()).await?;
     host.wait_for_output("is it in https://one s3://two, signed by one of one-1:a= two-1:b=").await?;
     fs::write(host.path("cache"), "")?;
-    host.wait_for_success(running).await?;
-    let calls = host.calls();
+    host.wait_for_success(child).await?;
+    let calls = host.take_calls();
     let set = format!("nix-env --profile {}/system --set /nix/store/b-system --option", profiles.display());
     assert!(calls.starts_with(&set), "{calls}");
     assert!(
@@ -293,7 +293,7 @@ async fn nixos_switches_once_to_system_named_in_s3() -> Result<()> {
         "{calls}"
     );
     host.wait_for_success(host.start(&script)?).await?;
-    assert_eq!(host.calls(), "", "a second run must change nothing");
+    assert_eq!(host.take_calls(), "", "a second run must change nothing");
     Ok(())
 }
 
@@ -306,17 +306,17 @@ async fn system_that_needs_a_reboot_reboots_once() -> Result<()> {
     fs::create_dir_all(&profiles)?;
     fs::create_dir_all(system.join("bin"))?;
     symlink(&system, profiles.join("system"))?;
-    host.program("nix-env", RECORDING_STUB)?;
-    host.program("switch-to-configuration", &format!("{RECORDING_STUB}[ \"$1\" = boot ]\n"))?;
+    host.install_program("nix-env", RECORDING_STUB)?;
+    host.install_program("switch-to-configuration", &format!("{RECORDING_STUB}[ \"$1\" = boot ]\n"))?;
     fs::rename(host.path("bin/switch-to-configuration"), system.join("bin/switch-to-configuration"))?;
     let variables =
         [("config", CONFIG), ("system", "/nix/store/b"), ("substituters", ""), ("trusted_public_keys", "")];
-    let running = host.start(&userdata("nixos.sh.tftpl", &variables)?)?;
+    let child = host.start(&userdata("nixos.sh.tftpl", &variables)?)?;
     host.wait_for_output("boots into /nix/store/b").await?;
     // The reboot is a stub, so the script keeps retrying.
     host.wait_for_output("tries again in 4 s").await?;
-    stop(running)?;
-    let calls = host.calls();
+    stop(child)?;
+    let calls = host.take_calls();
     for (call, times) in [("switch-to-configuration boot\n", 1), ("systemctl reboot\n", 1)] {
         assert_eq!(calls.matches(call).count(), times, "{calls}");
     }
@@ -328,7 +328,7 @@ async fn system_that_needs_a_reboot_reboots_once() -> Result<()> {
 async fn changed_userdata_does_not_undo_a_system_release() -> Result<()> {
     let variables =
         [("config", CONFIG), ("system", "s3://ci/system"), ("substituters", ""), ("trusted_public_keys", "")];
-    let unused = serde_json::to_string(&model::system::ledger::Ledger::default())?;
+    let empty_ledger = serde_json::to_string(&model::system::ledger::Ledger::default())?;
     for script in [script("s3://ci/package.tar.gz", "0")?, userdata("nixos.sh.tftpl", &variables)?] {
         for (field, state, setting) in [
             ("current", "var/lib/deployinator", ""),
@@ -340,18 +340,19 @@ async fn changed_userdata_does_not_undo_a_system_release() -> Result<()> {
             fs::create_dir_all(&etc)?;
             fs::create_dir_all(&system)?;
             fs::write(etc.join("10-image.toml"), setting)?;
-            fs::write(system.join("ledger.json"), &unused)?;
+            fs::write(system.join("ledger.json"), &empty_ledger)?;
             let retrying = host.start(&script)?;
             host.wait_for_output("answered 404").await?;
-            let released = unused.replace(&format!("\"{field}\":null"), &format!("\"{field}\":{{}}"));
-            fs::write(system.join("ledger.json"), released)?;
+            let ledger_with_release =
+                empty_ledger.replace(&format!("\"{field}\":null"), &format!("\"{field}\":{{}}"));
+            fs::write(system.join("ledger.json"), ledger_with_release)?;
             host.wait_for_success(retrying).await?;
 
             fs::write(etc.join("20-fleet.toml"), "# released")?;
             host.wait_for_success(host.start(&script)?).await?;
             assert_eq!(host.output().matches("system releases manage this host").count(), 2);
             assert_eq!(fs::read_to_string(etc.join("20-fleet.toml"))?, "# released");
-            assert_eq!(host.calls(), "");
+            assert_eq!(host.take_calls(), "");
         }
     }
     Ok(())
@@ -368,7 +369,7 @@ async fn bare_image_boot_restores_the_system_release() -> Result<()> {
         fs::write(&path, text)?;
         fs::set_permissions(path, fs::Permissions::from_mode(0o755))
     };
-    host.program("nix-env", RECORDING_STUB)?;
+    host.install_program("nix-env", RECORDING_STUB)?;
     write(&format!("{profile}/bin/switch-to-configuration"), RECORDING_STUB)?;
     write(&format!("{profile}/sw/bin/deployinatord"), "")?;
     write("var/lib/deployinator/system/ledger.json", r#"{"current":{}}"#)?;
@@ -377,11 +378,11 @@ async fn bare_image_boot_restores_the_system_release() -> Result<()> {
     let script = userdata("nixos.sh.tftpl", &variables)?;
     host.wait_for_success(host.start(&script)?).await?;
     let repair = "switch-to-configuration switch\ndeployinatord check\nsystemctl restart deployinatord\n";
-    assert_eq!(host.calls(), repair);
+    assert_eq!(host.take_calls(), repair);
 
-    // A release without an agent is left to the guard.
+    // If a system release has no agent, the script changes nothing: the rollback guard handles that case.
     write("run/current-system/deployinator.json", "{}")?;
     host.wait_for_success(host.start(&script)?).await?;
-    assert_eq!(host.calls(), "");
+    assert_eq!(host.take_calls(), "");
     Ok(())
 }

@@ -11,8 +11,8 @@ use tests::{TestFleet, expect_exit, run_ok, service_pid, service_pids, signal, w
 async fn crashes_report_degraded_then_down() -> Result<()> {
     let fixture = TestFleet::formed(2).await?;
     let broken = fixture.dir().join("broken");
-    let first = format!("[ ! -e '{}' ] || exit 3", broken.display());
-    fixture.serve(&Recipe { first, ..Recipe::good("release-1") }).await?;
+    let prelude = format!("[ ! -e '{}' ] || exit 3", broken.display());
+    fixture.serve(&Recipe { prelude, ..Recipe::good("release-1") }).await?;
     expect_exit(&fixture, &[], 0, "status --check", (0, "web  running")).await?;
     fs::write(&broken, "")?;
     for (agent, headline) in
@@ -32,27 +32,27 @@ async fn crashes_report_degraded_then_down() -> Result<()> {
 async fn no_op_command_fails_only_when_service_is_down() -> Result<()> {
     let mut fixture = TestFleet::with_service_config(1, "instances = 2\n").await?;
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     let broken = fixture.dir().join("broken");
-    let first = format!("[ ! -e '{}' ] || exit 3", broken.display());
+    let prelude = format!("[ ! -e '{}' ] || exit 3", broken.display());
     let old = fixture.serve(&Recipe::good("release-1")).await?.release.expect("missing release");
     let new = fixture
-        .serve(&Recipe { first, ..Recipe::good("release-2") })
+        .serve(&Recipe { prelude, ..Recipe::good("release-2") })
         .await?
         .release
         .expect("missing release");
     fs::write(&broken, "")?;
     let results = [(0, "DEGRADED, 0 of 1 in service (1 instance still serves)"), (2, "DOWN, 0 of 1")];
-    for (pid, result) in service_pids(&fixture.fleet.agents[0]).into_iter().zip(results) {
+    for (pid, expected) in service_pids(&fixture.fleet.agents[0]).into_iter().zip(results) {
         signal(Pid::from_raw(pid.try_into()?).expect("missing pid"), Signal::KILL)?;
-        wait_for_output(&fixture, "status", result.1).await?;
+        wait_for_output(&fixture, "status", expected.1).await?;
         for command in [
             format!("push {} --wait", new.source),
             format!("push {} --wait --output json", new.source),
             format!("rollback --to {} --wait", new.id),
             format!("watch --release {}", new.id),
         ] {
-            expect_exit(&fixture, &[], 0, &command, result).await?;
+            expect_exit(&fixture, &[], 0, &command, expected).await?;
         }
     }
     for command in

@@ -11,19 +11,19 @@ use tokio::{process::Command, time::timeout};
 async fn with_two_instances(hosts: usize) -> Result<TestFleet> {
     let mut fixture = TestFleet::with_service_config(hosts, "instances = 2\n").await?;
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     Ok(fixture)
 }
 
-fn starting_with(script: &str) -> Recipe {
-    Recipe { first: script.to_owned(), ..Recipe::good("scripted") }
+fn recipe_with_prelude(script: &str) -> Recipe {
+    Recipe { prelude: script.to_owned(), ..Recipe::good("scripted") }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_push_shows_error_once_and_a_logs_hint() -> Result<()> {
     let fixture = with_two_instances(1).await?;
     let crash = "echo \"Error: no database for $$\"; seq -f '    at frame (/app/server.js:%g)' 2000; exit 1";
-    let source = fixture.release(&starting_with(crash))?;
+    let source = fixture.release(&recipe_with_prelude(crash))?;
     let (code, output) = run_cli(&fixture, &[0], &format!("push {source} --service web --wait")).await?;
     assert_eq!((code, output.matches("no database").count()), (1, 1), "{output}");
 
@@ -37,9 +37,9 @@ async fn failed_push_shows_error_once_and_a_logs_hint() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn status_counts_the_memory_of_children_and_orphans() -> Result<()> {
     let fixture = with_two_instances(2).await?;
-    // `dd` keeps its buffer while it waits for the pipe.
-    let hold = "sh -c 'dd if=/dev/zero bs=32M count=1 | sleep 600'";
-    fixture.serve(&starting_with(&format!("{hold} &\n(setsid {hold} &)"))).await?;
+    // This holds 32 MiB: `dd` keeps its buffer while it is blocked on a pipe that `sleep` never reads.
+    let allocate = "sh -c 'dd if=/dev/zero bs=32M count=1 | sleep 600'";
+    fixture.serve(&recipe_with_prelude(&format!("{allocate} &\n(setsid {allocate} &)"))).await?;
     for name in ["h1", "h2"] {
         let measured = fixture.wait_at(0, "four buffers are counted", |status| {
             let bytes = host(status, name).and_then(|host| host.health.as_ref()?.memory_bytes);
@@ -50,7 +50,7 @@ async fn status_counts_the_memory_of_children_and_orphans() -> Result<()> {
     wait_for_output(&fixture, "status", "in service, memory 1").await?;
     wait_for_output(&fixture, "status --output json", "\"memory_bytes\":1").await?;
 
-    // The orphans are children of the keepers too.
+    // The keeper has adopted the orphans as its children. It must still notice when an instance itself exits.
     let status = fixture.fleet.status().await?;
     let pid = host(&status, "h2")
         .and_then(|it| it.health.as_ref()?.instances[1].pid)
@@ -66,7 +66,7 @@ async fn interleaved_short_lines_of_all_hosts_arrive() -> Result<()> {
     let fixture = with_two_instances(3).await?;
     let finished = fixture.dir().join("finished");
     let script = format!("(for n in $(seq 1200); do echo tick; sleep 0.01; done; echo >> {finished:?}) &");
-    fixture.serve(&starting_with(&script)).await?;
+    fixture.serve(&recipe_with_prelude(&script)).await?;
     for count in 1..=6 {
         let has_finished = async || std::fs::read(&finished).ok().filter(|lines| lines.len() >= count);
         poll_until("another instance has finished", has_finished).await?;

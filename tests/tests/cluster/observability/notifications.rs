@@ -8,29 +8,32 @@ use anyhow::Result;
 use api::v1;
 use demo::{
     programs::Released,
-    releases::{Bad, Recipe},
+    releases::{Defect, Recipe},
 };
 use rustix::process::{Pid, Signal};
 use serde_json::json;
 use tests::{
-    AgentCommand, TestFleet, WAIT_TIMEOUT, Web, policy, poll_until, run_ok, service_pid, show, signal,
-    wait_for_new_cluster, wait_for_output,
+    AgentCommand, TestFleet, WAIT_TIMEOUT, WebServer, cluster_show, policy, poll_until, run_ok, service_pid,
+    signal, wait_for_new_cluster, wait_for_output,
 };
 
 use self::receiver::Receiver;
 
 const ACCEPT: fn(usize, &str) -> Option<u16> = |_, _| Some(200);
 
-async fn formed(hosts: usize, tables: &str) -> Result<TestFleet> {
+async fn start_fleet(hosts: usize, tables: &str) -> Result<TestFleet> {
     let mut fixture = TestFleet::headless(hosts, tables)?;
     for number in 0..hosts {
         daemon(&fixture, number).replace("[agent]", "[agent]\nlog = 'info,agent=debug,hyper_util=debug'")?;
     }
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
-    poll_until("all hosts vote", async || show(&fixture, 0).await.ok().filter(|it| it.voters.len() == hosts))
-        .await?;
-    // A target gets no message for a rollout that ends before the leader has added it.
+    fixture.fleet.wait_until_formed().await?;
+    poll_until("all hosts vote", async || {
+        cluster_show(&fixture, 0).await.ok().filter(|it| it.voters.len() == hosts)
+    })
+    .await?;
+    // Wait until the leader has added every notification target, because a target gets no message about a rollout that
+    // ended before that. A backup has one `dropped_reported` field for each target.
     let targets = tables.matches("[notify.").count();
     poll_until("the targets are known", async || {
         backup(&fixture).await.ok().filter(|it| it.matches("dropped_reported").count() == targets)
@@ -72,41 +75,46 @@ fn break_service(fixture: &TestFleet) -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "stress test"]
 async fn messages_survive_receiver_outage_and_failover() -> Result<()> {
-    let mut late = Receiver::down()?;
-    let live = Receiver::up(ACCEPT)?;
-    let mut fixture = formed(3, &(late.webhook("late") + &live.webhook("live"))).await?;
-    let first = format!("[ ! -e '{}' ] || exit 3", fixture.dir().join("broken").display());
-    fixture.serve(&Recipe { first, ..Recipe::good("release-1") }).await?;
+    let mut late_receiver = Receiver::unstarted()?;
+    let live_receiver = Receiver::spawn(ACCEPT)?;
+    let mut fixture =
+        start_fleet(3, &(late_receiver.webhook_config("late") + &live_receiver.webhook_config("live")))
+            .await?;
+    let prelude = format!("[ ! -e '{}' ] || exit 3", fixture.dir().join("broken").display());
+    fixture.serve(&Recipe { prelude, ..Recipe::good("release-1") }).await?;
     let status = wait_for_output(&fixture, "status", "notify.late: connect to the receiver").await?;
 
-    let bad = |name| fixture.release(&Recipe { bad: Some(Bad::Exit), ..Recipe::good(name) });
+    let bad = |name| fixture.release(&Recipe { bad: Some(Defect::Exit), ..Recipe::good(name) });
     let failed = fixture.push(&bad("release-2")?, policy()).await?;
-    let message = live.wait_for_message("rolled_back").await?;
+    let message = live_receiver.wait_for_message("rolled_back").await?;
     assert_eq!(message.json["data"]["rollout"], format!("r{}", failed.rollout));
     assert!(message.text.contains("exited") && message.text.contains("quarantined"), "{message:?}");
 
     let pausing = v1::Policy { on_failure: v1::OnFailure::Pause.into(), ..policy() };
     let halted = fixture.push(&bad("release-3")?, pausing).await?;
-    let text = live.wait_for_message("explain halted").await?.text;
+    let text = live_receiver.wait_for_message("explain halted").await?.text;
     assert!(text.contains("exited") && text.contains("deployinator abort"), "{text}");
     replace_leader(&mut fixture).await?;
-    // The new leader reports this outage, so it has also had the time to repeat the halt.
+    // Cause an outage. By the time the new leader reports it, any duplicate message about the halt would have been
+    // sent too. The test checks below that there is none.
     break_service(&fixture)?;
-    live.wait_for_message("web is down: 0 of 3").await?;
+    live_receiver.wait_for_message("web is down: 0 of 3").await?;
     fs::remove_file(fixture.dir().join("broken"))?;
     run_ok(&fixture, &[0, 1, 2], "abort --service web").await?;
-    live.wait_for_message(&format!("rollout r{} of web: ", halted.rollout)).await?;
+    live_receiver.wait_for_message(&format!("rollout r{} of web: ", halted.rollout)).await?;
     let last = fixture.serve(&Recipe::good("release-4")).await?;
     let state = backup(&fixture).await?;
     replace_leader(&mut fixture).await?;
-    live.wait_for_message("web is up again").await?;
-    live.wait_for_message(&format!("r{} of web: completed", last.rollout)).await?;
+    live_receiver.wait_for_message("web is up again").await?;
+    live_receiver.wait_for_message(&format!("r{} of web: completed", last.rollout)).await?;
 
-    late.start(ACCEPT)?;
-    late.wait_for_message("web is up again").await?;
-    poll_until("both have the same messages", async || (late.distinct() == live.distinct()).then_some(()))
-        .await?;
-    let messages = late.distinct();
+    late_receiver.start(ACCEPT)?;
+    late_receiver.wait_for_message("web is up again").await?;
+    poll_until("both have the same messages", async || {
+        (late_receiver.distinct_bodies() == live_receiver.distinct_bodies()).then_some(())
+    })
+    .await?;
+    let messages = late_receiver.distinct_bodies();
     let count = |kind| messages.iter().filter(|it| it["type"] == kind).count();
     assert_eq!(["ended", "service_down", "service_recovered"].map(count), [4, 1, 1], "{messages:#?}");
     assert_eq!(
@@ -114,30 +122,30 @@ async fn messages_survive_receiver_outage_and_failover() -> Result<()> {
         1,
         "{messages:#?}"
     );
-    late.all().iter().for_each(receiver::Received::assert_signed);
+    late_receiver.requests().iter().for_each(receiver::ReceivedRequest::assert_signed);
     fixture.fleet.wait_for("the notice is gone", WAIT_TIMEOUT, |status| status.notices.is_empty()).await?;
 
-    assert!(state.contains("web needs action"), "the backup has the outbox");
+    assert!(state.contains("web needs action"), "the backup should contain the outbox");
     let logs = fixture.fleet.agents.iter().map(|agent| fs::read_to_string(&agent.log).unwrap());
-    logs.chain([status, state]).for_each(|text| late.assert_not_revealed(&text));
+    logs.chain([status, state]).for_each(|text| late_receiver.assert_not_revealed(&text));
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "stress test"]
 async fn faulty_receivers_do_not_cause_delays() -> Result<()> {
-    let hanging = Receiver::up(|_, _| None)?;
-    let busy = Receiver::up(|number, _| Some(if number == 1 { 429 } else { 200 }))?;
-    let strict = Receiver::up(|_, body| Some(if body.contains("channel") { 400 } else { 200 }))?;
+    let hanging = Receiver::spawn(|_, _| None)?;
+    let busy = Receiver::spawn(|number, _| Some(if number == 1 { 429 } else { 200 }))?;
+    let strict = Receiver::spawn(|_, body| Some(if body.contains("channel") { 400 } else { 200 }))?;
     let tables = [
-        hanging.webhook("a"),
-        busy.slack("b"),
-        strict.webhook("c"),
+        hanging.webhook_config("a"),
+        busy.slack_config("b"),
+        strict.webhook_config("c"),
         "[service.api]\n[service.jobs]\n".into(),
     ];
-    let fixture = formed(1, &tables.concat()).await?;
+    let fixture = start_fleet(1, &tables.concat()).await?;
     let sleeper = fixture.release(&Recipe {
-        first: "exec sleep 600".into(),
+        prelude: "exec sleep 600".into(),
         migrates: false,
         ..Recipe::good("sleeper")
     })?;
@@ -150,13 +158,17 @@ async fn faulty_receivers_do_not_cause_delays() -> Result<()> {
     fixture.serve(&Recipe::good("release-1")).await?;
 
     busy.wait_for_message("of web: completed").await?;
-    let requests = busy.all();
-    assert_eq!((requests.len(), busy.distinct().len()), (3, 2), "a joint push should send one message");
+    let requests = busy.requests();
+    assert_eq!(
+        (requests.len(), busy.distinct_bodies().len()),
+        (3, 2),
+        "a joint push should send one message"
+    );
     assert!(requests[1].at - requests[0].at >= Duration::from_secs(3), "Retry-After should be honoured");
     assert!(requests[0].text.contains("&lt;!channel&gt;") && !requests[0].text.contains('<'));
 
     strict.wait_for_message("of web: completed").await?;
-    let kinds: Vec<_> = strict.all().iter().map(|it| it.json["type"].clone()).collect();
+    let kinds: Vec<_> = strict.requests().iter().map(|it| it.json["type"].clone()).collect();
     assert_eq!(kinds, ["ended", "ended", "ended", "dropped", "ended"]);
     wait_for_output(&fixture, "status", "notify.a: no answer within 15 s").await.map(drop)
 }
@@ -164,21 +176,24 @@ async fn faulty_receivers_do_not_cause_delays() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn target_exists_while_any_host_configures_it() -> Result<()> {
-    let receiver = Receiver::up(ACCEPT)?;
-    let table = receiver.webhook("team") + "events = ['ended']\n";
-    let absent = "# no receiver\n";
-    let mut fixture = formed(3, absent).await?;
+    let receiver = Receiver::spawn(ACCEPT)?;
+    let table = receiver.webhook_config("team") + "events = ['ended']\n";
+    let placeholder = "# no receiver\n";
+    let mut fixture = start_fleet(3, placeholder).await?;
     fixture.serve(&Recipe::good("release-1")).await?;
     let reload = |fixture: &TestFleet, number, from: &str, to: &str| {
         daemon(fixture, number).replace(from, to)?;
         fixture.fleet.signal(number, Signal::HUP)
     };
-    (0..3).try_for_each(|number| reload(&fixture, number, absent, &table))?;
+    (0..3).try_for_each(|number| reload(&fixture, number, placeholder, &table))?;
     poll_until("the target is known", async || backup(&fixture).await.ok()?.find("outbox")).await?;
     let leader = fixture.leader().await?;
     // The leader must know that the other hosts have the target.
-    fixture.fleet.wait_for("no host lacks it", WAIT_TIMEOUT, |status| status.notices.is_empty()).await?;
-    reload(&fixture, leader, &table, absent)?;
+    fixture
+        .fleet
+        .wait_for("no host lacks the target", WAIT_TIMEOUT, |status| status.notices.is_empty())
+        .await?;
+    reload(&fixture, leader, &table, placeholder)?;
     wait_for_output(&fixture, "status", "lacks notify.team").await?;
     let push = fixture.serve(&Recipe::good("release-2")).await?;
     replace_leader(&mut fixture).await?;
@@ -189,7 +204,7 @@ async fn target_exists_while_any_host_configures_it() -> Result<()> {
 
     (0..3)
         .filter(|number| *number != leader)
-        .try_for_each(|number| reload(&fixture, number, &table, absent))?;
+        .try_for_each(|number| reload(&fixture, number, &table, placeholder))?;
     poll_until("the target is forgotten", async || {
         backup(&fixture).await.ok().filter(|it| !it.contains("outbox"))
     })
@@ -200,17 +215,19 @@ async fn target_exists_while_any_host_configures_it() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn restore_delivers_pending_messages_with_same_ids() -> Result<()> {
-    let mut late = Receiver::down()?;
-    let live = Receiver::up(ACCEPT)?;
-    let mut fixture = formed(1, &(late.webhook("late") + &live.webhook("live"))).await?;
+    let mut late_receiver = Receiver::unstarted()?;
+    let live_receiver = Receiver::spawn(ACCEPT)?;
+    let mut fixture =
+        start_fleet(1, &(late_receiver.webhook_config("late") + &live_receiver.webhook_config("live")))
+            .await?;
     fixture.serve(&Recipe::good("release-1")).await?;
-    let original = live.wait_for_message("completed").await?;
+    let original = live_receiver.wait_for_message("completed").await?;
     backup(&fixture).await?;
-    fixture.fleet.lose(0)?;
-    late.start(ACCEPT)?;
+    fixture.fleet.destroy_host(0)?;
+    late_receiver.start(ACCEPT)?;
     fixture.fleet.start(0)?;
-    fixture.fleet.formed().await?;
-    let empty = show(&fixture, 0).await?.cluster;
+    fixture.fleet.wait_until_formed().await?;
+    let empty = cluster_show(&fixture, 0).await?.cluster;
     let file = fixture.dir().join("fleet.backup");
     run_ok(
         &fixture,
@@ -219,21 +236,21 @@ async fn restore_delivers_pending_messages_with_same_ids() -> Result<()> {
     )
     .await?;
     wait_for_new_cluster(&fixture, 0, &empty).await?;
-    assert_eq!(late.wait_for_message("completed").await?.text, original.text);
-    fixture.fleet.formed().await?;
+    assert_eq!(late_receiver.wait_for_message("completed").await?.text, original.text);
+    fixture.fleet.wait_until_formed().await?;
     let push = fixture.serve(&Recipe::good("release-2")).await?;
-    late.wait_for_message(&format!("r{} of web: completed", push.rollout)).await.map(drop)
+    late_receiver.wait_for_message(&format!("r{} of web: completed", push.rollout)).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs an older release"]
 async fn older_agent_disables_sending_with_a_notice() -> Result<()> {
-    let receiver = Receiver::up(ACCEPT)?;
-    let mut fixture = TestFleet::headless(3, &receiver.slack("team"))?;
+    let receiver = Receiver::spawn(ACCEPT)?;
+    let mut fixture = TestFleet::headless(3, &receiver.slack_config("team"))?;
     fixture.fleet.agents[0].program = Some(Released::SECOND.agent()?);
-    daemon(&fixture, 0).replace(&receiver.slack("team"), "")?;
+    daemon(&fixture, 0).replace(&receiver.slack_config("team"), "")?;
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     fixture.serve(&Recipe::good("release-1")).await?;
     let why = "sends no notifications below fleet level 3";
     poll_until("the log reports the cause", async || {
@@ -242,15 +259,15 @@ async fn older_agent_disables_sending_with_a_notice() -> Result<()> {
     .await?;
     fixture.fleet.stop(0).await?;
     fixture.wait_at(1, "the status says why", |it| it.notices.iter().any(|it| it.text.contains(why))).await?;
-    assert!(receiver.all().is_empty());
+    assert!(receiver.requests().is_empty());
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn notify_test_and_check_redact_their_errors() -> Result<()> {
-    let receiver = Receiver::up(|number, _| Some(if number == 2 { 307 } else { 200 }))?;
-    let fixture = TestFleet::headless(1, &receiver.webhook("team"))?;
+    let receiver = Receiver::spawn(|number, _| Some(if number == 2 { 307 } else { 200 }))?;
+    let fixture = TestFleet::headless(1, &receiver.webhook_config("team"))?;
     let run = async |arguments: &str, code, expected: &str| {
         let mut command = tokio::process::Command::new(fixture.agent_program());
         let output = command
@@ -271,19 +288,21 @@ async fn notify_test_and_check_redact_their_errors() -> Result<()> {
     fs::rename(receiver.files.path().join("url"), receiver.files.path().join("secret"))?;
     run("check", 0, "url cannot be read").await?;
     run("notify-test", 1, "secret must contain whsec_").await?;
-    assert_eq!(receiver.all().len(), 2);
+    assert_eq!(receiver.requests().len(), 2);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn messages_report_gates_approvals_and_alarms() -> Result<()> {
-    let receiver = Receiver::up(ACCEPT)?;
-    let alarm = Web::start().await?;
+    let receiver = Receiver::spawn(ACCEPT)?;
+    let alarm = WebServer::start().await?;
     let url = alarm.url();
     alarm.set_body("ok");
-    let fixture =
-        formed(1, &format!("{}[alarms]\nallow = ['{url}']\npoll = '100ms'\n", receiver.webhook("team")))
-            .await?;
+    let fixture = start_fleet(
+        1,
+        &format!("{}[alarms]\nallow = ['{url}']\npoll = '100ms'\n", receiver.webhook_config("team")),
+    )
+    .await?;
     fixture.serve(&Recipe::good("release-1")).await?;
     let gate = |at| format!("[[gate]]\nname = 'at-{at}'\nat = '{at}'\napprovals = 1\nself_approval = true\n");
     let errors = format!("[[alarm]]\nname = 'errors'\nurl = '{url}'\nlasting = '1s'\nthen = 'rollback'");
@@ -298,7 +317,7 @@ async fn messages_report_gates_approvals_and_alarms() -> Result<()> {
     receiver.wait_for_message("at-done has 0 of 1").await?;
     run_ok(&fixture, &[0], "freeze --reason incident-4711").await?;
     receiver.wait_for_message("incident-4711").await?;
-    alarm.fail(true);
+    alarm.set_failing(true);
     let text = receiver.wait_for_message("rolled_back").await?.text;
     assert!(text.contains("alarm errors fired") && text.contains("at-start approved by engineer"), "{text}");
     assert!(!text.contains("is quarantined"), "{text}");

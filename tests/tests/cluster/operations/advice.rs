@@ -26,7 +26,7 @@ async fn run(fixture: &TestFleet, arguments: &str) -> Result<CliResult> {
     Ok(CliResult { code, text: String::from_utf8_lossy(&text).into_owned() })
 }
 
-/// Extracts the suggested command that contains `words`, fills in placeholders, and adds `--yes` if needed.
+/// Extracts the suggested command that contains `needle`, fills in placeholders, and adds `--yes` if needed.
 fn suggested_command(text: &str, needle: &str) -> Result<String> {
     let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
     let mut commands =
@@ -57,7 +57,7 @@ async fn advice_breaks_a_dead_hosts_migration_lock() -> Result<()> {
     let source = fixture.release(&Recipe { migrate_ms: 60_000, ..Recipe::good("release-2") })?;
     let long = v1::Policy { migrate_deadline_ms: Some(120_000), ..policy() };
     let push = fixture.push(&source, long).await?;
-    poll_until("the migration runs", async || (fixture.migrations_of("release-2") == 1).then_some(()))
+    poll_until("the migration runs", async || (fixture.migration_count("release-2") == 1).then_some(()))
         .await?;
     let locked = |status: &v1::StatusResponse| web(status).is_some_and(|web| web.migration_lock.is_some());
     let status = fixture.fleet.wait_for("a host has the migration lock", WAIT_TIMEOUT, locked).await?;
@@ -76,13 +76,13 @@ async fn advice_breaks_a_dead_hosts_migration_lock() -> Result<()> {
     // The dead host counts as unavailable until it is removed.
     let removal_advice = |status: &v1::StatusResponse| {
         let mut holds = web(status)?.holds.iter().map(|hold| hold.ends_when.clone());
-        holds.find(|ends| ends.contains("hosts remove"))
+        holds.find(|remedy| remedy.contains("hosts remove"))
     };
     let status = fixture
         .wait_at(witness, "a hold suggests removing the host", |status| removal_advice(status).is_some())
         .await?;
     follow_advice(&fixture, &removal_advice(&status).context("missing hold")?, "hosts remove").await?;
-    let ended = fixture.watch_without(&push, &[number]).ended().await?;
+    let ended = fixture.watch_without(&push, &[number]).wait_for_end().await?;
     assert_eq!((ended.outcome(), ended.exit_code), (Outcome::Completed, 0), "{ended:#?}");
     Ok(())
 }
@@ -90,13 +90,13 @@ async fn advice_breaks_a_dead_hosts_migration_lock() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn status_suggests_recovery_without_a_majority() -> Result<()> {
     let (mut fixture, _) = TestFleet::serving(3).await?;
-    let left = fixture.leader().await?;
-    let gone: Vec<usize> = (0..3).filter(|number| *number != left).collect();
-    for number in &gone {
+    let survivor = fixture.leader().await?;
+    let lost: Vec<usize> = (0..3).filter(|number| *number != survivor).collect();
+    for number in &lost {
         fixture.fleet.kill(*number)?;
     }
     let two_missing = |status: &v1::StatusResponse| status.stale && status.missing.len() == 2;
-    fixture.wait_at(left, "both hosts are missing", two_missing).await?;
+    fixture.wait_at(survivor, "both hosts are missing", two_missing).await?;
     let result = run(&fixture, "status").await?;
     assert_eq!(result.code, 69, "{result:#?}");
     let text = follow_advice(&fixture, &result.text, "cluster recover").await?;
@@ -135,19 +135,19 @@ async fn repeated_rollback_goes_further_back() -> Result<()> {
     for name in ["release-2", "release-3"] {
         ids.push(fixture.serve(&Recipe::good(name)).await?.release.context("missing release")?.id);
     }
-    for at in [1, 0] {
+    for index in [1, 0] {
         let result = run(&fixture, "rollback --wait").await?;
         assert_eq!(result.code, 0, "{result:#?}");
-        let headline = format!("web rolls back from {} to {}", &ids[at + 1][..12], &ids[at][..12]);
+        let headline = format!("web rolls back from {} to {}", &ids[index + 1][..12], &ids[index][..12]);
         assert!(result.text.starts_with(&headline), "expected {headline:?} first: {}", result.text);
-        fixture.all_on(&ids[at]).await?;
+        fixture.wait_until_all_serve(&ids[index]).await?;
     }
     let result = run(&fixture, "rollback web").await?;
     assert_eq!(result.code, 5, "{result:#?}");
     let suggestion = suggested_command(&result.text, "--to")?.replace("RELEASE", &ids[2][..12]);
     let result = run(&fixture, &format!("{suggestion} --wait")).await?;
     assert_eq!(result.code, 0, "{result:#?}");
-    fixture.all_on(&ids[2]).await?;
+    fixture.wait_until_all_serve(&ids[2]).await?;
 
     let result =
         run(&fixture, &format!("push {} web", fixture.dir().join("pushed/release-3").display())).await?;
@@ -167,9 +167,9 @@ async fn rollback_to_named_release_works_mid_rollout() -> Result<()> {
     fixture.serve(&Recipe::good("release-3")).await?;
     let slow = fixture.release(&Recipe { start_ms: 2000, ..Recipe::good("release-4") })?;
     let push = fixture.push(&slow, policy()).await?;
-    fixture.watch(&push).until_phase(v1::HostPhase::Probing).await?;
+    fixture.watch(&push).wait_for_phase(v1::HostPhase::Probing).await?;
     let result = run(&fixture, &format!("rollback web --to {second} --wait")).await?;
     assert_eq!(result.code, 0, "{result:#?}");
-    fixture.all_on(&second).await?;
+    fixture.wait_until_all_serve(&second).await?;
     Ok(())
 }

@@ -41,28 +41,34 @@ async fn rollout_is_paused_resumed_and_aborted() -> Result<()> {
     let slow = fixture.release(&Recipe { start_ms: 1500, ..Recipe::good("release-2") })?;
     let push = fixture.push(&slow, policy()).await?;
     let mut watch = fixture.watch(&push);
-    let changing = watch.until_phase(HostPhase::Probing).await?;
+    let updating_host = watch.wait_for_phase(HostPhase::Probing).await?;
     let output = run_ok(&fixture, "pause --service web --reason dinner").await?;
-    assert!(output.contains(&format!("paused r{}", push.rollout)) && output.contains(&changing), "{output}");
-    watch.until("the updating host settled", |event| event.kind == "host_settled").await?;
-    let held = |status: &v1::StatusResponse| hold(status, "paused").is_some();
-    let status = fixture.fleet.wait_for("the pause holds", WAIT_TIMEOUT, held).await?;
-    let ends = hold(&status, "paused").context("missing hold")?.ends_when.clone();
+    assert!(
+        output.contains(&format!("paused r{}", push.rollout)) && output.contains(&updating_host),
+        "{output}"
+    );
+    watch.wait_for_event("the updating host settled", |event| event.kind == "host_settled").await?;
+    let is_paused = |status: &v1::StatusResponse| hold(status, "paused").is_some();
+    let status = fixture.fleet.wait_for("the rollout is paused", WAIT_TIMEOUT, is_paused).await?;
+    let remedy = hold(&status, "paused").context("missing hold")?.ends_when.clone();
     // Run the command that the hold suggests.
-    let resume =
-        ends.split('`').nth(1).and_then(|it| it.strip_prefix("deployinator ")).context("missing command")?;
-    assert!(run_ok(&fixture, resume).await?.contains("resumed"));
-    watch.until_phase(HostPhase::Probing).await?;
-    let output = run_ok(&fixture, "abort --service web").await?;
-    let back = output
+    let resume = remedy
         .split('`')
         .nth(1)
         .and_then(|it| it.strip_prefix("deployinator "))
         .context("missing command")?;
-    let result = run(&fixture, back).await?;
+    assert!(run_ok(&fixture, resume).await?.contains("resumed"));
+    watch.wait_for_phase(HostPhase::Probing).await?;
+    let output = run_ok(&fixture, "abort --service web").await?;
+    let suggested = output
+        .split('`')
+        .nth(1)
+        .and_then(|it| it.strip_prefix("deployinator "))
+        .context("missing command")?;
+    let result = run(&fixture, suggested).await?;
     assert_eq!(result.code, 1, "{result:#?}");
     assert!(result.out.contains("aborted"), "{result:#?}");
-    fixture.all_on(&first.release.context("missing release")?.id).await?;
+    fixture.wait_until_all_serve(&first.release.context("missing release")?.id).await?;
     Ok(())
 }
 
@@ -87,7 +93,7 @@ async fn host_commands_and_restart_take_effect() -> Result<()> {
     let output = run_ok(&fixture, "locks list").await?;
     assert!(output.contains("`deployinator hosts admit h2`"), "{output}");
     run_ok(&fixture, "hosts admit h2 --wait --timeout 60s").await?;
-    fixture.all_on(&release).await?;
+    fixture.wait_until_all_serve(&release).await?;
 
     let result = run(&fixture, "hosts exclude h3 --reason fan").await?;
     assert_eq!(result.code, 64, "confirmation is required: {result:#?}");
@@ -98,15 +104,15 @@ async fn host_commands_and_restart_take_effect() -> Result<()> {
     assert!(pushed.contains("the canary wave has soaked"), "{pushed}");
     run_ok(&fixture, "watch --service web --timeout 60s").await?;
     let status = fixture.fleet.status().await?;
-    let on = |name: &str| Some(host(&status, name)?.current.as_ref()?.id.clone());
-    assert_eq!(on("h3"), Some(release), "the excluded host should keep its release");
+    let release_of = |name: &str| Some(host(&status, name)?.current.as_ref()?.id.clone());
+    assert_eq!(release_of("h3"), Some(release), "the excluded host should keep its release");
     run_ok(&fixture, "hosts include h3").await?;
-    let new = on("h1").context("missing release")?;
-    fixture.all_on(&new).await?;
+    let new = release_of("h1").context("missing release")?;
+    fixture.wait_until_all_serve(&new).await?;
 
     let before = fixture.pids().await?;
     run_ok(&fixture, "restart --service web --wait --timeout 60s").await?;
-    fixture.all_on(&new).await?;
+    fixture.wait_until_all_serve(&new).await?;
     let after = fixture.pids().await?;
     assert!(before.iter().all(|(host, pid)| after[host] != *pid), "{before:?} {after:?}");
     Ok(())
@@ -118,21 +124,22 @@ async fn lock_break_and_host_removal_unblock_a_rollout() -> Result<()> {
     let (mut fixture, _) = TestFleet::serving(3).await?;
     let slow = fixture.release(&Recipe { start_ms: 1000, ..Recipe::good("release-2") })?;
     let push = fixture.push(&slow, policy()).await?;
-    let holder = fixture.watch(&push).until_phase(HostPhase::Probing).await?;
+    let holder = fixture.watch(&push).wait_for_phase(HostPhase::Probing).await?;
     let number = fixture.number(&holder)?;
-    let witness = fixture.other_than(&[number])?;
+    let survivor = fixture.other_than(&[number])?;
     fixture.fleet.kill(number)?;
     demo::reaper::kill_using_dir(&fixture.fleet.agents[number].state);
     let silent = |status: &v1::StatusResponse| !status.stale && hold(status, "host_silent").is_some();
-    fixture.wait_at(witness, "a hold names the silent host", silent).await?;
+    fixture.wait_at(survivor, "a hold names the silent host", silent).await?;
     let output = run_ok(&fixture, "locks list").await?;
     assert!(output.contains(&holder) && output.contains("unreachable for"), "{output}");
-    let broken = run(&fixture, &format!("locks break {holder} --service web --reason hangs --yes")).await?;
-    assert_eq!(broken.code, 0, "{broken:#?}");
-    assert!(broken.err.contains("more hosts than max_unavailable allows"), "{broken:#?}");
+    let break_result =
+        run(&fixture, &format!("locks break {holder} --service web --reason hangs --yes")).await?;
+    assert_eq!(break_result.code, 0, "{break_result:#?}");
+    assert!(break_result.err.contains("more hosts than max_unavailable allows"), "{break_result:#?}");
     let removed = run_ok(&fixture, &format!("hosts remove {holder} --reason burned --yes")).await?;
     assert!(removed.contains("is removed"), "{removed}");
-    let ended = fixture.watch_without(&push, &[number]).ended().await?;
+    let ended = fixture.watch_without(&push, &[number]).wait_for_end().await?;
     assert_eq!((ended.outcome(), ended.exit_code), (Outcome::Completed, 0), "{ended:#?}");
     let events = run_ok(&fixture, "events --service web").await?;
     assert!(events.contains("force-released, by engineer (as ann): hangs"), "{events}");
@@ -143,7 +150,7 @@ async fn lock_break_and_host_removal_unblock_a_rollout() -> Result<()> {
 #[ignore = "slow"]
 async fn quarantine_and_policy_commands_take_effect() -> Result<()> {
     let (fixture, _) = TestFleet::serving(3).await?;
-    let bad = Recipe { bad: Some(demo::releases::Bad::Exit), ..Recipe::good("release-2") };
+    let bad = Recipe { bad: Some(demo::releases::Defect::Exit), ..Recipe::good("release-2") };
     let source = fixture.release(&bad)?;
     let result = run(&fixture, &format!("push {source} --service web --wait")).await?;
     assert_eq!(result.code, 1, "{result:#?}");
@@ -167,12 +174,12 @@ async fn minority_marks_its_output_as_stale() -> Result<()> {
     let (mut fixture, _) = TestFleet::serving(3).await?;
     fixture.fleet.kill(0)?;
     fixture.fleet.kill(1)?;
-    for verb in ["history --service web", "hosts list", "locks list", "cluster show"] {
-        let result = run(&fixture, verb).await?;
-        assert_eq!(result.code, 69, "{verb}: {result:#?}");
+    for command in ["history --service web", "hosts list", "locks list", "cluster show"] {
+        let result = run(&fixture, command).await?;
+        assert_eq!(result.code, 69, "{command}: {result:#?}");
         assert!(
             result.out.contains("STALE") && result.out.contains("missing: h1, h2"),
-            "{verb}: {result:#?}"
+            "{command}: {result:#?}"
         );
     }
     Ok(())
@@ -180,17 +187,18 @@ async fn minority_marks_its_output_as_stale() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn frozen_voters_do_not_block_read_commands() -> Result<()> {
+async fn stalled_voters_do_not_block_read_commands() -> Result<()> {
     let (fixture, _) = TestFleet::serving(3).await?;
     for number in [0, 1] {
         signal(fixture.fleet.pid(number)?, Signal::STOP)?;
     }
-    let old = |result: &CliResult| {
+    let is_stale = |result: &CliResult| {
         result.code == 69 && result.out.contains("STALE") && result.out.contains("missing: h1, h2")
     };
-    for verb in ["status", "history --service web", "hosts list", "cluster show"] {
-        // Until the last voter has noticed, it may still wait for the others.
-        poll_until(verb, async || run(&fixture, verb).await.ok().filter(|result| old(result))).await?;
+    for command in ["status", "history --service web", "hosts list", "cluster show"] {
+        // Retry: until the running voter notices that the other two have stalled, it may still wait for their answers.
+        poll_until(command, async || run(&fixture, command).await.ok().filter(|result| is_stale(result)))
+            .await?;
     }
     for number in [0, 1] {
         signal(fixture.fleet.pid(number)?, Signal::CONT)?;
@@ -207,7 +215,7 @@ async fn suggested_command_resolves_an_unknown_migration() -> Result<()> {
     let locked = |status: &v1::StatusResponse| web(status).is_some_and(|web| web.migration_lock.is_some());
     let status = fixture.fleet.wait_for("a host has the migration lock", WAIT_TIMEOUT, locked).await?;
     let lock = web(&status).and_then(|web| web.migration_lock.clone()).context("missing migration lock")?;
-    poll_until("the migration runs", async || (fixture.migrations_of("release-2") == 1).then_some(()))
+    poll_until("the migration runs", async || (fixture.migration_count("release-2") == 1).then_some(()))
         .await?;
     signal(keeper_of(&fixture.fleet.agents[fixture.number(&lock.host)?])?, Signal::KILL)?;
     fixture
@@ -233,6 +241,6 @@ async fn suggested_command_resolves_an_unknown_migration() -> Result<()> {
     let finished = run(&fixture, &watch).await?;
     assert!(finished.code == 1 && finished.out.contains("failed in migration"), "{finished:#?}");
     assert!(run_ok(&fixture, "quarantine list").await?.contains("engineer (as ann) said so"));
-    assert_eq!(fixture.migrations_of("release-2"), 1, "the migration should not be retried");
+    assert_eq!(fixture.migration_count("release-2"), 1, "the migration should not be retried");
     Ok(())
 }

@@ -7,11 +7,11 @@ use std::{
 
 use anyhow::{Context, Result};
 use api::v1::HostPhase;
-use demo::releases::{Bad, Recipe};
-use tests::{TestFleet, WAIT_TIMEOUT, by, client, policy, web};
+use demo::releases::{Defect, Recipe};
+use tests::{TestFleet, WAIT_TIMEOUT, client, policy, test_operator, web};
 use tokio::{process::Child, time::timeout};
 
-/// The policy of these tests, as a file.
+/// The contents of the policy file that these tests push with.
 const POLICY: &str = "soak = \"200ms\"\n\n[deadlines]\nhealthy = \"10s\"\n";
 
 #[derive(Debug)]
@@ -28,7 +28,7 @@ fn start(fixture: &TestFleet, arguments: &[&str]) -> Result<Child> {
     command.spawn().context("run deployinator")
 }
 
-async fn end(child: Child) -> Result<CliResult> {
+async fn wait_for_exit(child: Child) -> Result<CliResult> {
     let output = timeout(WAIT_TIMEOUT * 2, child.wait_with_output()).await;
     let Output { status, stdout, stderr } = output.context("waited until deployinator exited")??;
     let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
@@ -37,27 +37,27 @@ async fn end(child: Child) -> Result<CliResult> {
 }
 
 async fn run(fixture: &TestFleet, arguments: &[&str]) -> Result<CliResult> {
-    end(start(fixture, arguments)?).await
+    wait_for_exit(start(fixture, arguments)?).await
 }
 
 /// Writes a policy file in the fixture's directory.
-fn file(fixture: &TestFleet, name: &str, text: &str) -> Result<String> {
+fn write_policy(fixture: &TestFleet, name: &str, text: &str) -> Result<String> {
     let path = fixture.dir().join(name);
     fs::write(&path, text)?;
     Ok(path.display().to_string())
 }
 
-async fn push(fixture: &TestFleet, source: &str, more: &[&str]) -> Result<CliResult> {
+async fn push(fixture: &TestFleet, source: &str, extra_arguments: &[&str]) -> Result<CliResult> {
     let arguments: Vec<&str> =
-        ["push", source, "--service", "web", "--wait"].iter().chain(more).copied().collect();
+        ["push", source, "--service", "web", "--wait"].iter().chain(extra_arguments).copied().collect();
     run(fixture, &arguments).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn push_exit_code_reflects_the_outcome() -> Result<()> {
     let fixture = TestFleet::formed(3).await?;
-    let fast = file(&fixture, "policy.toml", POLICY)?;
-    let pause = file(&fixture, "pause.toml", &format!("on_failure = \"pause\"\n{POLICY}"))?;
+    let fast = write_policy(&fixture, "policy.toml", POLICY)?;
+    let pause = write_policy(&fixture, "pause.toml", &format!("on_failure = \"pause\"\n{POLICY}"))?;
 
     let first = fixture.release(&Recipe::good("release-1"))?;
     let result = push(&fixture, &first, &["--policy", &fast]).await?;
@@ -66,9 +66,13 @@ async fn push_exit_code_reflects_the_outcome() -> Result<()> {
     for host in ["h1", "h2", "h3"] {
         assert!(result.out.contains(host), "{result:#?}");
     }
-    assert_eq!(push(&fixture, &first, &[]).await?.code, 0, "a repeated push joins the completed rollout");
+    assert_eq!(
+        push(&fixture, &first, &[]).await?.code,
+        0,
+        "a repeated push should join the completed rollout"
+    );
 
-    let bad = fixture.release(&Recipe { bad: Some(Bad::Exit), ..Recipe::good("release-2") })?;
+    let bad = fixture.release(&Recipe { bad: Some(Defect::Exit), ..Recipe::good("release-2") })?;
     let result = push(&fixture, &bad, &[]).await?;
     assert_eq!(result.code, 1, "{result:#?}");
     let all = format!("{}{}", result.out, result.err);
@@ -77,14 +81,15 @@ async fn push_exit_code_reflects_the_outcome() -> Result<()> {
     assert_eq!(result.code, 5, "{result:#?}");
     assert!(result.err.contains("quarantine"), "{result:#?}");
 
-    let unmigrated = fixture.release(&Recipe { bad: Some(Bad::Migrate), ..Recipe::good("release-3") })?;
+    let unmigrated = fixture.release(&Recipe { bad: Some(Defect::Migrate), ..Recipe::good("release-3") })?;
     assert_eq!(push(&fixture, &unmigrated, &[]).await?.code, 1);
 
-    let crashing = fixture.release(&Recipe { bad: Some(Bad::Exit), ..Recipe::good("release-4") })?;
+    let crashing = fixture.release(&Recipe { bad: Some(Defect::Exit), ..Recipe::good("release-4") })?;
     let result = push(&fixture, &crashing, &["--policy", &pause]).await?;
     assert_eq!(result.code, 3, "{result:#?}");
     assert!(format!("{}{}", result.out, result.err).contains("abort"), "expected advice: {result:#?}");
-    let abort = api::v1::AbortRequest { service: "web".into(), by: by("over"), leave: false, basis: None };
+    let abort =
+        api::v1::AbortRequest { service: "web".into(), by: test_operator("over"), leave: false, basis: None };
     client(fixture.fleet.agents[0].address).await?.abort(abort).await?;
     let history = fixture.history_at(0).await?;
     let aborted = history
@@ -102,11 +107,11 @@ async fn push_exit_code_reflects_the_outcome() -> Result<()> {
     assert!(result.err.contains("continues") && result.err.contains("watch"), "{result:#?}");
     let waiting = start(&fixture, &["watch", "--service", "web"])?;
     let push_5 = fixture.push(&slow, policy()).await?;
-    fixture.watch(&push_5).until_phase(HostPhase::Probing).await?;
+    fixture.watch(&push_5).wait_for_phase(HostPhase::Probing).await?;
     let newer = fixture.release(&Recipe::good("release-6"))?;
     let result = push(&fixture, &newer, &[]).await?;
     assert_eq!(result.code, 0, "{result:#?}");
-    let result = end(waiting).await?;
+    let result = wait_for_exit(waiting).await?;
     assert_eq!(result.code, 4, "{result:#?}");
     Ok(())
 }
@@ -115,12 +120,12 @@ async fn push_exit_code_reflects_the_outcome() -> Result<()> {
 #[ignore = "slow"]
 async fn failed_rollback_exits_2_and_keeps_the_slot() -> Result<()> {
     let flag = std::env::temp_dir().join(format!("deployinator-test-flag-{}", std::process::id()));
-    let words = format!("if [ -e '{}' ]; then echo the old one is broken now; exit 9; fi", flag.display());
+    let prelude = format!("if [ -e '{}' ]; then echo the old one is broken now; exit 9; fi", flag.display());
     let (mut fixture, first) =
-        TestFleet::serving_recipe(3, &Recipe { first: words, ..Recipe::good("release-1") }).await?;
-    let fast = file(&fixture, "policy.toml", POLICY)?;
+        TestFleet::serving_recipe(3, &Recipe { prelude, ..Recipe::good("release-1") }).await?;
+    let fast = write_policy(&fixture, "policy.toml", POLICY)?;
     fs::write(&flag, "")?;
-    let bad = fixture.release(&Recipe { bad: Some(Bad::Exit), ..Recipe::good("release-2") })?;
+    let bad = fixture.release(&Recipe { bad: Some(Defect::Exit), ..Recipe::good("release-2") })?;
     let result = push(&fixture, &bad, &["--policy", &fast]).await;
     let status = fixture.fleet.status().await;
     // Remove the flag before any assertion can fail, because nothing else cleans it up.
@@ -136,7 +141,7 @@ async fn failed_rollback_exits_2_and_keeps_the_slot() -> Result<()> {
     assert_eq!(hold.host.as_ref(), holders.first());
     assert!(hold.ends_when.contains("locks break"), "{hold:#?}");
     // Without the flag, the old release starts again and frees the slot.
-    fixture.all_on(&first.release.context("missing release")?.id).await?;
+    fixture.wait_until_all_serve(&first.release.context("missing release")?.id).await?;
     Ok(())
 }
 
@@ -145,7 +150,7 @@ async fn failed_rollback_exits_2_and_keeps_the_slot() -> Result<()> {
 async fn rejected_commands_have_specific_exit_codes() -> Result<()> {
     let (mut fixture, _) = TestFleet::serving(3).await?;
     let good = fixture.release(&Recipe::good("release-2"))?;
-    for (arguments, code, words) in [
+    for (arguments, code, expected) in [
         (vec![], 64, "Usage"),
         (vec!["push", &good, "--service", "web", "--sideways"], 64, "--sideways"),
         (vec!["push"], 64, "SOURCE"),
@@ -159,7 +164,7 @@ async fn rejected_commands_have_specific_exit_codes() -> Result<()> {
     ] {
         let result = run(&fixture, &arguments).await?;
         assert_eq!(result.code, code, "{arguments:?}: {result:#?}");
-        assert!(result.err.contains(words), "{arguments:?} is refused without {words:?}: {result:#?}");
+        assert!(result.err.contains(expected), "{arguments:?} is refused without {expected:?}: {result:#?}");
     }
     let result = run(&fixture, &["status", "--output", "json"]).await?;
     assert!(
@@ -180,8 +185,8 @@ async fn rejected_commands_have_specific_exit_codes() -> Result<()> {
     );
     let result = run(&fixture, &["status"]).await?;
     assert_eq!(result.code, 69, "{result:#?}");
-    for words in ["STALE", "missing: h1, h2", "web  running"] {
-        assert!(result.out.contains(words), "expected {words:?} in {result:#?}");
+    for expected in ["STALE", "missing: h1, h2", "web  running"] {
+        assert!(result.out.contains(expected), "expected {expected:?} in {result:#?}");
     }
     Ok(())
 }
@@ -194,7 +199,7 @@ async fn rollback_watch_events_and_history_agree() -> Result<()> {
     assert_eq!(push(&fixture, &second, &[]).await?.code, 0);
     let result = run(&fixture, &["rollback", "--service", "web", "--wait", "--reason", "ugly"]).await?;
     assert_eq!(result.code, 0, "{result:#?}");
-    fixture.all_on(&first.release.context("missing release")?.id).await?;
+    fixture.wait_until_all_serve(&first.release.context("missing release")?.id).await?;
     let history = fixture.history_at(0).await?;
     assert_eq!(history.len(), 3);
     let result = run(&fixture, &["history", "--service", "web"]).await?;

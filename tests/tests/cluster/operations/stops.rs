@@ -29,7 +29,7 @@ async fn stop_persists_through_reboots_and_new_hosts() -> Result<()> {
     run_ok(&fixture, &[0], "stop web --reason again --yes --wait").await?;
     assert!(nothing_runs(&fixture));
     run_ok(&fixture, &[0], "start web --wait").await?;
-    fixture.all_on(&first.release.context("missing release")?.id).await.map(drop)
+    fixture.wait_until_all_serve(&first.release.context("missing release")?.id).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -37,17 +37,18 @@ async fn stop_persists_through_reboots_and_new_hosts() -> Result<()> {
 async fn concurrent_drains_take_all_slots_atomically() -> Result<()> {
     let mut fixture = TestFleet::headless(3, "[service.jobs]\n")?;
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     fixture.serve(&Recipe::good("release-1")).await?;
     let worker = fixture.release(&Recipe {
-        first: "exec sleep 600".into(),
+        prelude: "exec sleep 600".into(),
         migrates: false,
         ..Recipe::good("worker")
     })?;
-    let quick = fixture.dir().join("policy.toml");
-    fs::write(&quick, "soak = '100ms'")?;
-    run_ok(&fixture, &[0], &format!("push {worker} jobs --policy {} --wait", quick.display())).await?;
-    // With the slot of `jobs` taken, a drain that took slots one by one would hold that of `web`.
+    let policy_file = fixture.dir().join("policy.toml");
+    fs::write(&policy_file, "soak = '100ms'")?;
+    run_ok(&fixture, &[0], &format!("push {worker} jobs --policy {} --wait", policy_file.display())).await?;
+    // Draining h3 takes the only slot of `jobs`. The next two drains each need a slot of both services, so they
+    // must wait without taking the slot of `web`.
     run_ok(&fixture, &[0], "hosts drain h3 --service jobs --wait").await?;
     tokio::try_join!(run_ok(&fixture, &[0], "hosts drain h1"), run_ok(&fixture, &[1], "hosts drain h2"))?;
     wait_for_output(&fixture, "status jobs", "no free slot").await?;

@@ -4,8 +4,8 @@ use anyhow::{Context, Result, ensure};
 use api::v1;
 use demo::releases::Recipe;
 use tests::{
-    AgentCommand, TestFleet, by, client, host, keeper_of, policy, poll_until, run_cli, run_ok, service_pid,
-    show, wait_for_new_cluster,
+    AgentCommand, TestFleet, client, cluster_show, host, keeper_of, policy, poll_until, run_cli, run_ok,
+    service_pid, test_operator, wait_for_new_cluster,
 };
 
 /// Corrupts a file's contents. `None` deletes the file.
@@ -31,7 +31,7 @@ async fn start_and_expect_failure(fixture: &mut TestFleet, number: usize) -> Res
     let log = fixture.fleet.agents[number].log.clone();
     let before = std::fs::read_to_string(&log).unwrap_or_default().len();
     fixture.fleet.start(number)?;
-    let status = poll_until("the agent exits", async || fixture.fleet.take_ended(number)).await?;
+    let status = poll_until("the agent exits", async || fixture.fleet.take_exit_status(number)).await?;
     ensure!(!status.success(), "the agent exited with {status}");
     Ok(std::fs::read_to_string(&log)?.split_off(before))
 }
@@ -50,7 +50,7 @@ async fn damaged_voter_reports_the_file_and_rejoins() -> Result<()> {
     let file = state.join("raft").join("raft.redb");
     fixture.fleet.stop(number).await?;
     let intact = std::fs::read(&file)?;
-    for (what, damage) in DAMAGES {
+    for (description, damage) in DAMAGES {
         match damage(intact.clone()) {
             Some(bytes) => std::fs::write(&file, bytes)?,
             None => std::fs::remove_file(&file)?,
@@ -58,7 +58,7 @@ async fn damaged_voter_reports_the_file_and_rejoins() -> Result<()> {
         let log = start_and_expect_failure(&mut fixture, number).await?;
         let last = log.lines().last().unwrap_or_default();
         let remedy = format!("`deployinatord reset-cluster --state-dir {}`", state.display());
-        ensure!(last.contains(&file.display().to_string()) && last.contains(&remedy), "{what}: {log}");
+        ensure!(last.contains(&file.display().to_string()) && last.contains(&remedy), "{description}: {log}");
     }
     let agent = &fixture.fleet.agents[number];
     assert_eq!((keeper_of(agent)?, service_pid(agent)?), processes, "the service should keep running");
@@ -70,10 +70,10 @@ async fn damaged_voter_reports_the_file_and_rejoins() -> Result<()> {
     fixture.fleet.kill(number)?;
     std::fs::write(&file, &intact[..intact.len() / 2])?;
     start_and_expect_failure(&mut fixture, number).await?;
-    let request = v1::RemoveHostRequest { host: name.clone(), by: by("its Raft file is damaged") };
+    let request = v1::RemoveHostRequest { host: name.clone(), by: test_operator("its Raft file is damaged") };
     client(fixture.fleet.agents[leader].address).await?.remove_host(request).await?;
-    for gone in ["identity.json", "forming.json", "peers.json"] {
-        std::fs::remove_file(state.join(gone))?;
+    for file_name in ["identity.json", "forming.json", "peers.json"] {
+        std::fs::remove_file(state.join(file_name))?;
     }
     std::fs::remove_dir_all(state.join("raft"))?;
     fixture.fleet.start(number)?;
@@ -90,8 +90,8 @@ async fn damaged_voter_reports_the_file_and_rejoins() -> Result<()> {
     assert_eq!((keeper_of(agent)?, service_pid(agent)?), processes, "the service should keep running");
     let push =
         fixture.push_at(number, &fixture.release(&Recipe::good("release-2"))?, Some(policy())).await??;
-    assert_eq!(fixture.watch(&push).ended().await?.exit_code, 0);
-    fixture.all_on(&push.release.context("missing release")?.id).await?;
+    assert_eq!(fixture.watch(&push).wait_for_end().await?.exit_code, 0);
+    fixture.wait_until_all_serve(&push.release.context("missing release")?.id).await?;
     let totals = load.stop().await;
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
     Ok(())
@@ -121,7 +121,7 @@ async fn damage_and_start(fixture: &TestFleet, number: usize) -> Result<String> 
 #[ignore = "slow"]
 async fn damaged_sole_voter_recovers_from_a_backup() -> Result<()> {
     let (mut fixture, first) = TestFleet::serving(1).await?;
-    let old = show(&fixture, 0).await?.cluster;
+    let old_cluster = cluster_show(&fixture, 0).await?.cluster;
     let agent = &fixture.fleet.agents[0];
     let processes = (keeper_of(agent)?, service_pid(agent)?);
     let file = fixture.dir().join("fleet.backup").display().to_string();
@@ -132,18 +132,18 @@ async fn damaged_sole_voter_recovers_from_a_backup() -> Result<()> {
 
     reset_manually(&fixture, 0)?;
     fixture.fleet.start(0)?;
-    fixture.fleet.formed().await?;
-    let empty = show(&fixture, 0).await?.cluster;
-    ensure!(empty != old);
+    fixture.fleet.wait_until_formed().await?;
+    let empty_cluster = cluster_show(&fixture, 0).await?.cluster;
+    ensure!(empty_cluster != old_cluster);
     run_ok(&fixture, &[0], &format!("cluster recover --from {file} --lost h1 --reason damaged --yes"))
         .await?;
-    wait_for_new_cluster(&fixture, 0, &empty).await?;
-    fixture.all_on(&first.release.context("missing release")?.id).await?;
+    wait_for_new_cluster(&fixture, 0, &empty_cluster).await?;
+    fixture.wait_until_all_serve(&first.release.context("missing release")?.id).await?;
     let agent = &fixture.fleet.agents[0];
     assert_eq!((keeper_of(agent)?, service_pid(agent)?), processes, "the service should keep running");
-    assert_eq!(fixture.migrations_of("release-1"), 1, "the migration should not run again");
+    assert_eq!(fixture.migration_count("release-1"), 1, "the migration should not run again");
     let push = fixture.serve(&Recipe::good("release-2")).await?;
-    fixture.all_on(&push.release.context("missing release")?.id).await?;
+    fixture.wait_until_all_serve(&push.release.context("missing release")?.id).await?;
     assert_eq!(fixture.history_at(0).await?.len(), 2);
     Ok(())
 }
@@ -152,7 +152,7 @@ async fn damaged_sole_voter_recovers_from_a_backup() -> Result<()> {
 #[ignore = "slow"]
 async fn damaged_majority_recovers_from_the_survivor() -> Result<()> {
     let (mut fixture, first) = TestFleet::serving(3).await?;
-    let old = show(&fixture, 0).await?.cluster;
+    let old_cluster = cluster_show(&fixture, 0).await?.cluster;
     let pids = fixture.pids().await?;
     for number in [1, 2] {
         fixture.fleet.stop(number).await?;
@@ -161,22 +161,22 @@ async fn damaged_majority_recovers_from_the_survivor() -> Result<()> {
         ensure!(output.contains(&format!("Run this on {name}")), "{output}");
     }
     let (code, text) = run_cli(&fixture, &[0], "hosts remove h2 --reason damaged --yes").await?;
-    ensure!(code == 69, "without a majority no host is removed: {code}: {text}");
+    ensure!(code == 69, "removal should fail without a majority: {code}: {text}");
     poll_until("the cluster is rebuilt", async || {
         run_ok(&fixture, &[0], "cluster recover --lost h2 h3 --reason damaged --yes").await.ok()
     })
     .await?;
-    let new = wait_for_new_cluster(&fixture, 0, &old).await?;
+    let new_cluster = wait_for_new_cluster(&fixture, 0, &old_cluster).await?;
     for number in [1, 2] {
         let name = fixture.fleet.agents[number].host.clone();
         run_ok(&fixture, &[0], &format!("hosts remove {name} --reason damaged --yes")).await?;
         reset_manually(&fixture, number)?;
         fixture.fleet.start(number)?;
-        assert_eq!(wait_for_new_cluster(&fixture, number, &old).await?, new);
+        assert_eq!(wait_for_new_cluster(&fixture, number, &old_cluster).await?, new_cluster);
     }
-    let voters = async || (show(&fixture, 0).await.ok()?.voters.len() == 3).then_some(());
+    let voters = async || (cluster_show(&fixture, 0).await.ok()?.voters.len() == 3).then_some(());
     poll_until("three hosts vote again", voters).await?;
-    fixture.all_on(&first.release.context("missing release")?.id).await?;
+    fixture.wait_until_all_serve(&first.release.context("missing release")?.id).await?;
     assert_eq!(fixture.pids().await?, pids, "the services should keep running");
     Ok(())
 }

@@ -7,15 +7,17 @@ use api::v1::{self, agent_client::AgentClient};
 use demo::{releases::Recipe, trust};
 use rustix::process::Signal;
 use tests::{
-    TestFleet, WAIT_TIMEOUT, poll_until, run_cli, run_ok, service_pid, show, wait_for_new_cluster, web,
+    TestFleet, WAIT_TIMEOUT, cluster_show, poll_until, run_cli, run_ok, service_pid, wait_for_new_cluster,
+    web,
 };
 
 /// Marks `cluster` as superseded by the lost cluster `to`, as the first half of a recovery does.
 async fn supersede(fixture: &TestFleet, cluster: &str, to: &str) -> Result<()> {
     let by = r#"{"name":"ann","reason":"fire","caller":{"known_by":"loopback","name":"h1"}}"#;
-    let act = format!(r#"{{"give_way":{{"to":"{to}","by":{by}}}}}"#);
+    // `give_way` is the serialized name of the mutation that supersedes a cluster.
+    let mutation = format!(r#"{{"give_way":{{"to":"{to}","by":{by}}}}}"#);
     let host = &fixture.fleet.agents[0].host;
-    let command = format!(r#"{{"proposer":"{host}/test","sequence":1,"at":0,"act":{act}}}"#);
+    let command = format!(r#"{{"proposer":"{host}/test","sequence":1,"at":0,"act":{mutation}}}"#);
     let request = v1::ProposeRequest {
         warrant: None,
         may_relay: false,
@@ -42,25 +44,25 @@ async fn supersede(fixture: &TestFleet, cluster: &str, to: &str) -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_restores_after_all_disks_are_lost() -> Result<()> {
     let (mut fixture, first) = TestFleet::serving(3).await?;
-    let old = show(&fixture, 0).await?.cluster;
+    let old_cluster = cluster_show(&fixture, 0).await?.cluster;
     let file = fixture.dir().join("fleet.backup").display().to_string();
     let output = run_ok(&fixture, &[1], &format!("cluster backup --to {file}")).await?;
-    ensure!(output.contains(&old[..11]) && output.contains("h1, h2, h3"), "{output}");
+    ensure!(output.contains(&old_cluster[..11]) && output.contains("h1, h2, h3"), "{output}");
     let (code, text) =
         run_cli(&fixture, &[0], &format!("cluster recover --from {file} --lost h1 h2 h3 --reason x --yes"))
             .await?;
     ensure!(code == 5 && text.contains("still has its log"), "{code}: {text}");
 
     for number in 0..3 {
-        fixture.fleet.lose(number)?;
+        fixture.fleet.destroy_host(number)?;
     }
     // With empty disks, the hosts form a new cluster.
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
-    let empty = show(&fixture, 0).await?.cluster;
-    ensure!(empty != old);
+    fixture.fleet.wait_until_formed().await?;
+    let empty_cluster = cluster_show(&fixture, 0).await?.cluster;
+    ensure!(empty_cluster != old_cluster);
     // Simulate an interrupted recovery: the superseded cluster refuses pushes, and repeating the command completes it.
-    supersede(&fixture, &empty, &old).await?;
+    supersede(&fixture, &empty_cluster, &old_cluster).await?;
     let source = fixture.release(&Recipe::good("release-2"))?;
     let (code, text) = run_cli(&fixture, &[0, 1, 2], &format!("push {source} --service web")).await?;
     ensure!(
@@ -74,16 +76,16 @@ async fn backup_restores_after_all_disks_are_lost() -> Result<()> {
     )
     .await?;
     ensure!(output.contains("was rebuilt on"), "{output}");
-    let new = wait_for_new_cluster(&fixture, 0, &empty).await?;
+    let new_cluster = wait_for_new_cluster(&fixture, 0, &empty_cluster).await?;
     for number in [1, 2] {
-        assert_eq!(wait_for_new_cluster(&fixture, number, &empty).await?, new);
+        assert_eq!(wait_for_new_cluster(&fixture, number, &empty_cluster).await?, new_cluster);
     }
     let release = first.release.context("missing release")?.id;
     let has_three_hosts = |status: &v1::StatusResponse| web(status).is_some_and(|web| web.hosts.len() == 3);
     fixture.fleet.wait_for("all three have enrolled again", WAIT_TIMEOUT, has_three_hosts).await?;
-    fixture.all_on(&release).await?;
-    assert_eq!(fixture.answers().await?, vec![release; 3]);
-    assert_eq!(fixture.migrations_of("release-1"), 1, "the migration should not run again");
+    fixture.wait_until_all_serve(&release).await?;
+    assert_eq!(fixture.served_releases().await?, vec![release; 3]);
+    assert_eq!(fixture.migration_count("release-1"), 1, "the migration should not run again");
     assert_eq!(fixture.history_at(2).await?.len(), 1);
     Ok(())
 }
@@ -92,59 +94,69 @@ async fn backup_restores_after_all_disks_are_lost() -> Result<()> {
 #[ignore = "slow"]
 async fn restore_needs_a_majority_in_the_empty_cluster() -> Result<()> {
     let (mut fixture, first) = TestFleet::serving(3).await?;
-    let old = show(&fixture, 0).await?.cluster;
+    let old_cluster = cluster_show(&fixture, 0).await?.cluster;
     let file = fixture.dir().join("fleet.backup").display().to_string();
     run_ok(&fixture, &[0], &format!("cluster backup --to {file}")).await?;
     for number in 0..3 {
-        fixture.fleet.lose(number)?;
+        fixture.fleet.destroy_host(number)?;
     }
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
-    // Lose the leader too, so that no survivor accepts a proposal whose outcome stays unknown.
-    let gone = fixture.leader().await?;
-    let also = fixture.other_than(&[gone])?;
-    let left = fixture.other_than(&[gone, also])?;
-    let empty = show(&fixture, left).await?.cluster;
-    for number in [gone, also] {
-        fixture.fleet.lose(number)?;
+    fixture.fleet.wait_until_formed().await?;
+    // Include the leader in the lost hosts. A surviving leader could accept a proposal that it cannot commit, and
+    // the outcome of that proposal would be unknown.
+    let lost_leader = fixture.leader().await?;
+    let lost_follower = fixture.other_than(&[lost_leader])?;
+    let survivor = fixture.other_than(&[lost_leader, lost_follower])?;
+    let empty_cluster = cluster_show(&fixture, survivor).await?.cluster;
+    for number in [lost_leader, lost_follower] {
+        fixture.fleet.destroy_host(number)?;
     }
     let restore = format!("cluster recover --from {file} --lost h1 h2 h3 --reason fire --yes");
-    let (code, text) = run_cli(&fixture, &[left], &restore).await?;
+    let (code, text) = run_cli(&fixture, &[survivor], &restore).await?;
     ensure!(
         code == 69 && text.contains("no majority") && text.contains("cluster recover --lost h"),
         "{code}: {text}"
     );
-    assert_eq!(show(&fixture, left).await?.cluster, empty, "the refused restore should change nothing");
+    assert_eq!(
+        cluster_show(&fixture, survivor).await?.cluster,
+        empty_cluster,
+        "the refused restore should change nothing"
+    );
 
-    let named = names(&fixture, [gone, also]);
-    run_ok(&fixture, &[left], &format!("cluster recover --lost {named} --reason flood --yes")).await?;
-    let kept = wait_for_new_cluster(&fixture, left, &empty).await?;
-    run_ok(&fixture, &[left], &restore).await?;
-    let new = wait_for_new_cluster(&fixture, left, &kept).await?;
-    ensure!(![&old, &empty].contains(&&new), "{new}");
-    for number in [gone, also] {
+    let lost_names = host_names(&fixture, [lost_leader, lost_follower]);
+    run_ok(&fixture, &[survivor], &format!("cluster recover --lost {lost_names} --reason flood --yes"))
+        .await?;
+    let recovered_cluster = wait_for_new_cluster(&fixture, survivor, &empty_cluster).await?;
+    run_ok(&fixture, &[survivor], &restore).await?;
+    let new_cluster = wait_for_new_cluster(&fixture, survivor, &recovered_cluster).await?;
+    ensure!(![&old_cluster, &empty_cluster].contains(&&new_cluster), "{new_cluster}");
+    for number in [lost_leader, lost_follower] {
         fixture.fleet.start(number)?;
     }
     let has_three_hosts = |status: &v1::StatusResponse| web(status).is_some_and(|web| web.hosts.len() == 3);
     fixture.fleet.wait_for("all three have enrolled again", WAIT_TIMEOUT, has_three_hosts).await?;
-    fixture.all_on(&first.release.context("missing release")?.id).await?;
-    assert_eq!(wait_for_new_cluster(&fixture, gone, &empty).await?, new);
-    assert_eq!(fixture.migrations_of("release-1"), 1);
+    fixture.wait_until_all_serve(&first.release.context("missing release")?.id).await?;
+    assert_eq!(wait_for_new_cluster(&fixture, lost_leader, &empty_cluster).await?, new_cluster);
+    assert_eq!(fixture.migration_count("release-1"), 1);
     Ok(())
 }
 
 /// Waits until five hosts vote. Returns the indexes of the voters and of the other hosts.
-pub(crate) async fn wait_for_five_voters(fixture: &TestFleet, at: usize) -> Result<(Vec<usize>, Vec<usize>)> {
-    let shown = poll_until("there are five voters and no learners", async || {
-        let shown = show(fixture, at).await.ok()?;
-        (shown.voters.len() == 5 && shown.learners.is_empty() && !shown.stale).then_some(shown.voters)
+pub(crate) async fn wait_for_five_voters(
+    fixture: &TestFleet,
+    agent: usize,
+) -> Result<(Vec<usize>, Vec<usize>)> {
+    let membership = poll_until("there are five voters and no learners", async || {
+        let membership = cluster_show(fixture, agent).await.ok()?;
+        (membership.voters.len() == 5 && membership.learners.is_empty() && !membership.stale)
+            .then_some(membership.voters)
     });
-    let names: Vec<String> = shown.await?.into_iter().map(|voter| voter.host).collect();
-    let votes = |number: &usize| names.contains(&fixture.fleet.agents[*number].host);
-    Ok((0..fixture.fleet.agents.len()).partition(votes))
+    let names: Vec<String> = membership.await?.into_iter().map(|voter| voter.host).collect();
+    let is_voter = |number: &usize| names.contains(&fixture.fleet.agents[*number].host);
+    Ok((0..fixture.fleet.agents.len()).partition(is_voter))
 }
 
-pub(crate) fn names(fixture: &TestFleet, numbers: impl IntoIterator<Item = usize>) -> String {
+pub(crate) fn host_names(fixture: &TestFleet, numbers: impl IntoIterator<Item = usize>) -> String {
     let names: BTreeSet<&str> =
         numbers.into_iter().map(|number| fixture.fleet.agents[number].host.as_str()).collect();
     names.into_iter().collect::<Vec<_>>().join(" ")
@@ -154,10 +166,10 @@ pub(crate) fn names(fixture: &TestFleet, numbers: impl IntoIterator<Item = usize
 #[ignore = "slow"]
 async fn non_voters_restore_from_a_backup_twice() -> Result<()> {
     let (mut fixture, first) = TestFleet::serving(7).await?;
-    let (lost, left) = wait_for_five_voters(&fixture, 0).await?;
-    let one = left[0];
-    let other = left[1];
-    let old = show(&fixture, one).await?.cluster;
+    let (lost, survivors) = wait_for_five_voters(&fixture, 0).await?;
+    let one = survivors[0];
+    let other = survivors[1];
+    let old_cluster = cluster_show(&fixture, one).await?.cluster;
     let pids = [service_pid(&fixture.fleet.agents[one])?, service_pid(&fixture.fleet.agents[other])?];
     let file = fixture.dir().join("fleet.backup").display().to_string();
     run_ok(&fixture, &[one], &format!("cluster backup --to {file}")).await?;
@@ -165,57 +177,66 @@ async fn non_voters_restore_from_a_backup_twice() -> Result<()> {
     // Keep this agent down until the new cluster has its voters, so that it is a non-voter there too.
     fixture.fleet.kill(other)?;
     for number in &lost {
-        fixture.fleet.lose(*number)?;
+        fixture.fleet.destroy_host(*number)?;
     }
-    let voted = names(&fixture, lost.clone());
+    let voter_names = host_names(&fixture, lost.clone());
     // Non-voters have no copy of the log.
     let (code, text) =
-        run_cli(&fixture, &[one], &format!("cluster recover --lost {voted} --reason fire --yes")).await?;
+        run_cli(&fixture, &[one], &format!("cluster recover --lost {voter_names} --reason fire --yes"))
+            .await?;
     ensure!(code == 5 && text.contains("--from"), "{code}: {text}");
-    run_ok(&fixture, &[one], &format!("cluster recover --from {file} --lost {voted} --reason fire --yes"))
-        .await?;
-    let new = wait_for_new_cluster(&fixture, one, &old).await?;
+    run_ok(
+        &fixture,
+        &[one],
+        &format!("cluster recover --from {file} --lost {voter_names} --reason fire --yes"),
+    )
+    .await?;
+    let new_cluster = wait_for_new_cluster(&fixture, one, &old_cluster).await?;
 
     for number in &lost {
         fixture.fleet.start(*number)?;
     }
     wait_for_five_voters(&fixture, one).await?;
     fixture.fleet.start(other)?;
-    assert_eq!(wait_for_new_cluster(&fixture, other, &old).await?, new);
+    assert_eq!(wait_for_new_cluster(&fixture, other, &old_cluster).await?, new_cluster);
     let release = first.release.context("missing release")?.id;
     let has_seven_hosts = |status: &v1::StatusResponse| web(status).is_some_and(|web| web.hosts.len() == 7);
     fixture.fleet.wait_for("the new machines have joined", WAIT_TIMEOUT, has_seven_hosts).await?;
-    fixture.all_on(&release).await?;
+    fixture.wait_until_all_serve(&release).await?;
     for number in &lost {
-        assert_eq!(wait_for_new_cluster(&fixture, *number, &old).await?, new);
+        assert_eq!(wait_for_new_cluster(&fixture, *number, &old_cluster).await?, new_cluster);
     }
-    let now = [service_pid(&fixture.fleet.agents[one])?, service_pid(&fixture.fleet.agents[other])?];
-    assert_eq!(now, pids, "the services should keep running");
-    assert_eq!(fixture.migrations_of("release-1"), 1);
+    let pids_after = [service_pid(&fixture.fleet.agents[one])?, service_pid(&fixture.fleet.agents[other])?];
+    assert_eq!(pids_after, pids, "the services should keep running");
+    assert_eq!(fixture.migration_count("release-1"), 1);
 
     // Lose the new cluster's voters too. Two non-voters remain again, and neither knows more than the other.
-    let (voters, left) = wait_for_five_voters(&fixture, one).await?;
-    let asked: Vec<usize> = left.iter().copied().filter(|number| *number != other).collect();
-    ensure!(asked.len() == 1, "h{} should be a non-voter: {left:?}", other + 1);
+    let (voters, survivors) = wait_for_five_voters(&fixture, one).await?;
+    let contacted: Vec<usize> = survivors.iter().copied().filter(|number| *number != other).collect();
+    ensure!(contacted.len() == 1, "h{} should be a non-voter: {survivors:?}", other + 1);
     for number in &voters {
-        fixture.fleet.lose(*number)?;
+        fixture.fleet.destroy_host(*number)?;
     }
     let (code, text) = run_cli(
         &fixture,
-        &asked,
-        &format!("cluster recover --from {file} --lost {voted} --reason flood --yes"),
+        &contacted,
+        &format!("cluster recover --from {file} --lost {voter_names} --reason flood --yes"),
     )
     .await?;
     ensure!(
         code == 5 && text.contains("no answer from"),
         "--lost must also name the current voters: {code}: {text}"
     );
-    let named = names(&fixture, lost.iter().chain(&voters).copied());
-    run_ok(&fixture, &asked, &format!("cluster recover --from {file} --lost {named} --reason flood --yes"))
-        .await?;
-    let third = wait_for_new_cluster(&fixture, asked[0], &new).await?;
-    assert_eq!(wait_for_new_cluster(&fixture, other, &new).await?, third);
-    assert_eq!(fixture.migrations_of("release-1"), 1);
+    let lost_names = host_names(&fixture, lost.iter().chain(&voters).copied());
+    run_ok(
+        &fixture,
+        &contacted,
+        &format!("cluster recover --from {file} --lost {lost_names} --reason flood --yes"),
+    )
+    .await?;
+    let third = wait_for_new_cluster(&fixture, contacted[0], &new_cluster).await?;
+    assert_eq!(wait_for_new_cluster(&fixture, other, &new_cluster).await?, third);
+    assert_eq!(fixture.migration_count("release-1"), 1);
     Ok(())
 }
 
@@ -223,24 +244,24 @@ async fn non_voters_restore_from_a_backup_twice() -> Result<()> {
 #[ignore = "slow"]
 async fn original_backup_restores_a_lost_rebuilt_cluster() -> Result<()> {
     let (mut fixture, first) = TestFleet::serving(2).await?;
-    let shown = show(&fixture, 0).await?;
-    let [voter] = &shown.voters[..] else { anyhow::bail!("expected one voter: {shown:?}") };
+    let membership = cluster_show(&fixture, 0).await?;
+    let [voter] = &membership.voters[..] else { anyhow::bail!("expected one voter: {membership:?}") };
     let one =
         (0..2).find(|number| fixture.fleet.agents[*number].host == voter.host).context("missing voter")?;
     let other = 1 - one;
-    let old = shown.cluster.clone();
+    let old_cluster = membership.cluster.clone();
     let [one_name, other_name] = [one, other].map(|number| fixture.fleet.agents[number].host.clone());
     let file = fixture.dir().join("fleet.backup").display().to_string();
     run_ok(&fixture, &[one], &format!("cluster backup --to {file}")).await?;
     let recover = format!("cluster recover --from {file} --lost {one_name} --reason fire --yes");
 
-    fixture.fleet.lose(one)?;
+    fixture.fleet.destroy_host(one)?;
     run_ok(&fixture, &[other], &recover).await?;
-    let second = wait_for_new_cluster(&fixture, other, &old).await?;
+    let second = wait_for_new_cluster(&fixture, other, &old_cluster).await?;
     fixture.fleet.start(one)?;
     let has_two_hosts = |status: &v1::StatusResponse| web(status).is_some_and(|web| web.hosts.len() == 2);
     fixture.fleet.wait_for("both are in the second cluster", WAIT_TIMEOUT, has_two_hosts).await?;
-    assert_eq!(wait_for_new_cluster(&fixture, one, &old).await?, second);
+    assert_eq!(wait_for_new_cluster(&fixture, one, &old_cluster).await?, second);
     // The second cluster cannot be replaced while a host still has its log.
     let (code, text) = run_cli(&fixture, &[one], &recover).await?;
     ensure!(code == 5, "{code}: {text}");
@@ -250,19 +271,19 @@ async fn original_backup_restores_a_lost_rebuilt_cluster() -> Result<()> {
     let (code, text) = run_cli(&fixture, &[one], &recover).await?;
     ensure!(code == 5 && text.contains(&format!("no answer from {other_name}")), "{code}: {text}");
     fixture.fleet.signal(other, Signal::CONT)?;
-    assert_eq!(show(&fixture, one).await?.cluster, second);
+    assert_eq!(cluster_show(&fixture, one).await?.cluster, second);
 
-    fixture.fleet.lose(other)?;
+    fixture.fleet.destroy_host(other)?;
     let recover =
         format!("cluster recover --from {file} --lost {one_name} {other_name} --reason flood --yes");
     run_ok(&fixture, &[one], &recover).await?;
     let third = wait_for_new_cluster(&fixture, one, &second).await?;
-    ensure!(third != old, "{third}");
+    ensure!(third != old_cluster, "{third}");
     fixture.fleet.start(other)?;
     let release = first.release.context("missing release")?.id;
     fixture.fleet.wait_for("both are in the third cluster", WAIT_TIMEOUT, has_two_hosts).await?;
-    fixture.all_on(&release).await?;
+    fixture.wait_until_all_serve(&release).await?;
     assert_eq!(wait_for_new_cluster(&fixture, other, &second).await?, third);
-    assert_eq!(fixture.migrations_of("release-1"), 1);
+    assert_eq!(fixture.migration_count("release-1"), 1);
     Ok(())
 }

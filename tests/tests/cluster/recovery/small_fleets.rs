@@ -5,7 +5,9 @@ pub(crate) mod fixture;
 use std::{fs, process::Command};
 
 use anyhow::{Context, Result};
-use tests::{expect_exit, poll_until, run_cli, service_pids, show, wait_for_new_cluster, wait_for_output};
+use tests::{
+    cluster_show, expect_exit, poll_until, run_cli, service_pids, wait_for_new_cluster, wait_for_output,
+};
 
 use self::fixture::Site;
 
@@ -39,7 +41,7 @@ async fn new_cluster_adopts_releases_and_secrets() -> Result<()> {
 async fn host_without_checkpoints_is_adopted_from_its_ledger() -> Result<()> {
     let mut site = Site::start(1).await?;
     site.damage_logs(&[0])?;
-    fs::remove_file(site.state(0).join("checkpoints.json"))?;
+    fs::remove_file(site.state_dir(0).join("checkpoints.json"))?;
     site.follow_hints().await?;
     assert!(site.run("status").await?.contains("the gates, alarms and rollback target of web are gone"));
     site.deploy().await?;
@@ -52,7 +54,7 @@ async fn older_backup_keeps_the_adopted_release_and_secrets() -> Result<()> {
     let mut site = Site::start(2).await?;
     let backup = site.fixture.dir().join("fleet.backup").display().to_string();
     site.run(&format!("cluster backup --to {backup}")).await?;
-    let voter = show(&site.fixture, 0).await?.leader.context("missing leader")?;
+    let voter = cluster_show(&site.fixture, 0).await?.leader.context("missing leader")?;
     site.rotate_secret().await?;
     site.deploy().await?;
     site.damage_logs(&[0, 1])?;
@@ -77,7 +79,7 @@ async fn restore_on_a_reset_host_keeps_release_and_secrets() -> Result<()> {
     let voter = site.fixture.leader().await?;
     site.power_off(voter)?;
     site.fixture.fleet.kill(1 - voter)?;
-    fs::remove_dir_all(site.state(1 - voter).join("raft"))?;
+    fs::remove_dir_all(site.state_dir(1 - voter).join("raft"))?;
     assert_eq!(reset(&site, 1 - voter)?.0, 0);
     site.fixture.fleet.start(1 - voter)?;
 
@@ -95,7 +97,7 @@ async fn drained_hosts_and_stopped_services_stay_down() -> Result<()> {
     site.wait_for_checkpoints(|summary| summary["is_stopped"] == true).await?;
     for host in [0, 1] {
         site.fixture.fleet.kill(host)?;
-        fs::remove_dir_all(site.state(host).join("raft"))?;
+        fs::remove_dir_all(site.state_dir(host).join("raft"))?;
         assert_eq!(reset(&site, host)?.0, 0);
     }
     site.fixture.fleet.start_all()?;
@@ -113,7 +115,7 @@ async fn drained_hosts_and_stopped_services_stay_down() -> Result<()> {
 async fn second_host_takes_over_and_the_old_voter_joins_it() -> Result<()> {
     let mut site = Site::start(2).await?;
     let voter = site.fixture.leader().await?;
-    let old = show(&site.fixture, voter).await?.cluster;
+    let old = cluster_show(&site.fixture, voter).await?.cluster;
     site.deploy().await?;
     site.power_off(voter)?;
     let hint = format!("cluster recover --lost h{} ", voter + 1);
@@ -136,7 +138,7 @@ async fn restarted_voter_waits_for_its_peer_to_time_out() -> Result<()> {
     let mut site = Site::start(2).await?;
     let voter = site.fixture.leader().await?;
     let peer = site.fixture.fleet.agents[1 - voter].address.to_string();
-    let file = site.state(voter).join("peers.json");
+    let file = site.state_dir(voter).join("peers.json");
     poll_until("the voter records its peer", async || {
         fs::read_to_string(&file).ok().filter(|it| it.contains(&peer))
     })
@@ -170,7 +172,7 @@ async fn host_without_a_log_shows_its_services_and_takes_over() -> Result<()> {
     let backup = site.fixture.dir().join("fleet.backup").display().to_string();
     site.run(&format!("cluster backup --to {backup}")).await?;
     let names: Vec<String> =
-        show(&site.fixture, 0).await?.voters.into_iter().map(|voter| voter.host).collect();
+        cluster_show(&site.fixture, 0).await?.voters.into_iter().map(|voter| voter.host).collect();
     let voters = names.iter().map(|name| site.fixture.number(name)).collect::<Result<Vec<_>>>()?;
     let survivor = site.fixture.other_than(&voters)?;
     voters.iter().try_for_each(|voter| site.power_off(*voter))?;
@@ -200,6 +202,6 @@ async fn reset_refuses_an_intact_log() -> Result<()> {
 
 fn reset(site: &Site, host: usize) -> Result<(i32, String)> {
     let mut command = Command::new(site.fixture.agent_program());
-    let output = command.args(["reset-cluster", "--state-dir"]).arg(site.state(host)).output()?;
+    let output = command.args(["reset-cluster", "--state-dir"]).arg(site.state_dir(host)).output()?;
     Ok((output.status.code().context("missing exit code")?, String::from_utf8(output.stderr)?))
 }

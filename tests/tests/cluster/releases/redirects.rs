@@ -3,19 +3,20 @@
 use std::sync::{Arc, Mutex};
 
 use anyhow::{Context, Result, ensure};
-use tests::{AgentCommand, Files, TestFleet, packed, policy, run_cli};
+use tests::{AgentCommand, FileServer, TestFleet, pack_release, policy, run_cli};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},
     net::TcpListener,
 };
 
-/// Redirects `/private/NAME` to `/public/NAME`, and that to the file in `files`. Returns its URL and its requests.
-async fn redirector(files: &Files) -> Result<(String, Arc<Mutex<Vec<String>>>)> {
+/// Starts a server that redirects `/private/NAME` to `/public/NAME`, and `/public/NAME` to the file in `files`.
+/// Returns the server's URL and its request log.
+async fn redirector(files: &FileServer) -> Result<(String, Arc<Mutex<Vec<String>>>)> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let url = format!("http://{}", listener.local_addr()?);
     let requests = Arc::new(Mutex::new(Vec::new()));
     let target = files.url();
-    let seen = requests.clone();
+    let request_log = requests.clone();
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             let mut stream = BufReader::new(stream);
@@ -26,7 +27,7 @@ async fn redirector(files: &Files) -> Result<(String, Arc<Mutex<Vec<String>>>)> 
                 Some(name) => format!("/public/{name}"),
                 None => format!("{target}{}?sig=SECRET", path.replace("/public/", "/releases/")),
             };
-            seen.lock().unwrap().push(request);
+            request_log.lock().unwrap().push(request);
             let answer = format!("HTTP/1.1 302 Found\r\nlocation: {location}\r\ncontent-length: 0\r\n\r\n");
             let _ = stream.write_all(answer.as_bytes()).await;
         }
@@ -37,7 +38,7 @@ async fn redirector(files: &Files) -> Result<(String, Arc<Mutex<Vec<String>>>)> 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn download_follows_allowed_redirects_and_resumes() -> Result<()> {
-    let files = Files::start().await?;
+    let files = FileServer::start().await?;
     let (url, requests) = redirector(&files).await?;
     let mut fixture = TestFleet::headless(1, "")?;
     let headers = fixture.dir().join("headers");
@@ -49,8 +50,8 @@ async fn download_follows_allowed_redirects_and_resumes() -> Result<()> {
     )?;
     daemon.replace("[service.web]", &format!("[service.web]\nsources = ['{url}/']"))?;
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
-    let (_, archive) = packed(&fixture, "release-1").await?;
+    fixture.fleet.wait_until_formed().await?;
+    let (_, archive) = pack_release(&fixture, "release-1").await?;
     let address =
         files.put(&archive)?.replace(&format!("{}/releases", files.url()), &format!("{url}/private"));
 
@@ -61,14 +62,14 @@ async fn download_follows_allowed_redirects_and_resumes() -> Result<()> {
     daemon.replace("sources = [", &format!("sources = ['{}/releases', ", files.url()))?;
     fixture.fleet.stop(0).await?;
     fixture.fleet.start(0)?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     files.truncate_responses(2);
     let push = fixture.push(&address, policy()).await?;
     assert_eq!(push.release.as_ref().context("missing release")?.source, address);
-    assert_eq!(fixture.watch(&push).ended().await?.exit_code, 0);
+    assert_eq!(fixture.watch(&push).wait_for_end().await?.exit_code, 0);
     assert_eq!((files.request_count(), files.range_responses()), (3, 2));
     let requests = requests.lock().unwrap();
-    assert_eq!(requests.len(), 8, "each of four fetches starts at the pushed address: {requests:?}");
+    assert_eq!(requests.len(), 8, "each of four fetches should start at the pushed address: {requests:?}");
     for request in requests.iter() {
         assert_eq!(request.contains("TOKEN"), request.starts_with("GET /private/"), "{request}");
     }

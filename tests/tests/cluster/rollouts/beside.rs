@@ -7,7 +7,7 @@ use api::v1::{self, HostPhase};
 use demo::{
     fleet::{BESIDE_PORT, SERVICE, SERVICE_PORT},
     programs::Released,
-    releases::{Bad, Recipe},
+    releases::{Defect, Recipe},
 };
 use localbalancer::{GroupOptions, TargetState};
 use tests::{
@@ -17,11 +17,11 @@ use tests::{
 
 const RESTART: &str = "restart --service web --wait";
 
-async fn serving(hosts: usize, more: &str, first: &Recipe) -> Result<TestFleet> {
+async fn start_fleet(hosts: usize, service_config: &str, first: &Recipe) -> Result<TestFleet> {
     let mut fixture =
-        TestFleet::with_service_config(hosts, &format!("beside = {BESIDE_PORT}\n{more}")).await?;
+        TestFleet::with_service_config(hosts, &format!("beside = {BESIDE_PORT}\n{service_config}")).await?;
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     fixture.serve(first).await?;
     Ok(fixture)
 }
@@ -34,15 +34,16 @@ fn ports_in_service(fixture: &TestFleet) -> Vec<u16> {
     ports
 }
 
-/// A fleet on its first ports that has overlapped before: the first overlap waits for its drain.
+/// A fleet that has completed two overlaps, and so is back on its first ports.
+/// A service's first overlap waits for the old release to drain, which these tests must avoid.
 async fn after_first_overlap(hosts: usize) -> Result<TestFleet> {
-    let fixture = serving(hosts, "", &Recipe::good("r1")).await?;
+    let fixture = start_fleet(hosts, "", &Recipe::good("r1")).await?;
     for _ in 0..2 {
         run_ok(&fixture, &[0], RESTART).await?;
     }
-    let is_alone =
+    let has_one_process =
         async || fixture.fleet.agents.iter().all(|agent| service_pids(agent).len() == 1).then_some(());
-    poll_until("the old processes have exited", is_alone).await?;
+    poll_until("the old processes have exited", has_one_process).await?;
     Ok(fixture)
 }
 
@@ -66,27 +67,29 @@ async fn upgrade(fixture: &mut TestFleet, number: usize) -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn single_host_fails_no_request_during_updates() -> Result<()> {
     let recipe = |name: &str, bad| {
-        let first = format!("echo {name} on side $DEPLOYINATOR_SIDE");
-        Recipe { first, bad, ..Recipe::good(name) }
+        let prelude = format!("echo {name} on side $DEPLOYINATOR_SIDE");
+        Recipe { prelude, bad, ..Recipe::good(name) }
     };
-    let fixture = serving(1, "instances = 2\n", &recipe("r1", None)).await?;
+    let fixture = start_fleet(1, "instances = 2\n", &recipe("r1", None)).await?;
     let load = fixture.load()?;
     let push = |name, bad| anyhow::Ok(format!("push {} --service web", fixture.release(&recipe(name, bad))?));
     expect_exit(&fixture, &[], 0, &(push("r2", None)? + " --dry-run"), (0, "h1 (blue-green)")).await?;
     expect_exit(&fixture, &[], 0, &(push("r2", None)? + " --wait"), (0, "granted → starting")).await?;
     assert_eq!(ports_in_service(&fixture), [BESIDE_PORT, BESIDE_PORT + 1]);
-    expect_exit(&fixture, &[], 0, &(push("r3", Some(Bad::Exit))? + " --wait"), (1, "r3 on side a")).await?;
+    expect_exit(&fixture, &[], 0, &(push("r3", Some(Defect::Exit))? + " --wait"), (1, "r3 on side a"))
+        .await?;
     run_ok(&fixture, &[0], &(push("r4", None)? + " --wait")).await?;
     assert_eq!(ports_in_service(&fixture), [SERVICE_PORT, SERVICE_PORT + 1]);
     poll_until("only r4 runs", async || (service_pids(&fixture.fleet.agents[0]).len() == 2).then_some(()))
         .await?;
     let totals = load.stop().await;
     assert!(totals.requests > 0 && totals.failed == 0, "{totals:?}");
-    assert_eq!(["r2", "r3", "r4"].map(|name| fixture.migrations_of(name)), [1; 3]);
+    assert_eq!(["r2", "r3", "r4"].map(|name| fixture.migration_count(name)), [1; 3]);
 
     let logs = run_ok(&fixture, &[0], "logs --service web").await?;
-    let at = ["r1 on side a", "r2 on side b", "r3 on side a", "r4 on side a"].map(|line| logs.find(line));
-    assert!(at[0].is_some() && at.is_sorted() && logs.contains("h1/b1"), "{logs}");
+    let positions =
+        ["r1 on side a", "r2 on side b", "r3 on side a", "r4 on side a"].map(|line| logs.find(line));
+    assert!(positions[0].is_some() && positions.is_sorted() && logs.contains("h1/b1"), "{logs}");
     Ok(())
 }
 
@@ -106,32 +109,32 @@ async fn drain_holds_the_next_push_but_not_a_rollback() -> Result<()> {
     for (name, migrates) in [("r3", false), ("r4", true)] {
         let push =
             fixture.push(&fixture.release(&Recipe { migrates, ..Recipe::good(name) })?, policy()).await?;
-        let waits = |status: &v1::StatusResponse| {
+        let is_waiting = |status: &v1::StatusResponse| {
             hold(status, "retiring").is_some_and(|hold| hold.rollout == Some(push.rollout))
         };
-        fixture.wait_at(0, "the rollout waits for the drain", waits).await?;
+        fixture.wait_at(0, "the rollout waits for the drain", is_waiting).await?;
     }
-    assert_eq!(fixture.migrations_of("r4"), 0);
+    assert_eq!(fixture.migration_count("r4"), 0);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn crash_during_soak_returns_to_the_old_process() -> Result<()> {
-    let mut fixture = serving(1, "", &Recipe::good("r1")).await?;
+    let mut fixture = start_fleet(1, "", &Recipe::good("r1")).await?;
     let old = fixture.pids().await?["h1"];
-    let long = v1::Policy { soak_ms: Some(600_000), ..policy() };
-    let push = fixture.push(&fixture.release(&Recipe::good("r2"))?, long).await?;
+    let long_soak = v1::Policy { soak_ms: Some(600_000), ..policy() };
+    let push = fixture.push(&fixture.release(&Recipe::good("r2"))?, long_soak).await?;
     let mut watch = fixture.watch(&push);
-    watch.until_phase(HostPhase::Soaking).await?;
+    watch.wait_for_phase(HostPhase::Soaking).await?;
     wait_for_output(&fixture, "status", "(idle)").await?;
     let serves = |h1: &v1::HostStatus| h1.availability() == v1::Availability::In && h1.pid.is_some();
     let status =
-        fixture.wait_at(0, "h1 counts as in", |status| host(status, "h1").is_some_and(serves)).await?;
+        fixture.wait_at(0, "h1 is in service", |status| host(status, "h1").is_some_and(serves)).await?;
     let h1 = host(&status, "h1").context("missing h1")?;
     let new = rustix::process::Pid::from_raw(h1.pid().try_into()?).context("missing pid")?;
     tests::signal(new, rustix::process::Signal::KILL)?;
-    watch.until("the release is quarantined", |event| event.kind == "quarantined").await?;
+    watch.wait_for_event("the release is quarantined", |event| event.kind == "quarantined").await?;
     poll_until("r1 is back", async || (ports_in_service(&fixture) == [SERVICE_PORT]).then_some(())).await?;
     assert_eq!(service_pids(&fixture.fleet.agents[0]), [old]);
     Ok(())
@@ -140,13 +143,17 @@ async fn crash_during_soak_returns_to_the_old_process() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn failed_soak_keeps_serving_if_old_is_quarantined() -> Result<()> {
-    let mut fixture = serving(2, "", &Recipe::good("r1")).await?;
+    let mut fixture = start_fleet(2, "", &Recipe::good("r1")).await?;
     let canary_only = v1::Policy { wave_soak_ms: Some(600_000), ..policy() };
     let second = fixture.push(&fixture.release(&Recipe::good("r2"))?, canary_only.clone()).await?;
-    fixture.watch(&second).until("the canary is updated", |event| event.kind == "host_settled").await?;
-    let long = v1::Policy { soak_ms: Some(600_000), on_failure: v1::OnFailure::Pause.into(), ..canary_only };
-    let third = fixture.push(&fixture.release(&Recipe::good("r3"))?, long).await?;
-    let canary = fixture.watch(&third).until_phase(HostPhase::Soaking).await?;
+    fixture
+        .watch(&second)
+        .wait_for_event("the canary is updated", |event| event.kind == "host_settled")
+        .await?;
+    let long_soak =
+        v1::Policy { soak_ms: Some(600_000), on_failure: v1::OnFailure::Pause.into(), ..canary_only };
+    let third = fixture.push(&fixture.release(&Recipe::good("r3"))?, long_soak).await?;
+    let canary = fixture.watch(&third).wait_for_phase(HostPhase::Soaking).await?;
     wait_for_output(&fixture, "status", "(idle)").await?;
     let old = second.release.context("missing release")?.id;
     run_ok(&fixture, &[0], &format!("quarantine add {old} web --reason bad")).await?;
@@ -166,14 +173,15 @@ async fn failed_soak_keeps_serving_if_old_is_quarantined() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn broken_old_process_is_restarted() -> Result<()> {
-    let mut fixture = serving(1, "", &Recipe::good("r1")).await?;
+    let mut fixture = start_fleet(1, "", &Recipe::good("r1")).await?;
     run_ok(&fixture, &[0], RESTART).await?;
-    let alone = async || <[u32; 1]>::try_from(service_pids(&fixture.fleet.agents[0])).ok();
-    let [old] = poll_until("one copy runs", alone).await?;
-    let breaks = Recipe { first: format!("kill -STOP {old}; exit 1"), ..Recipe::good("r2") };
-    let push =
-        fixture.push(&fixture.release(&breaks)?, v1::Policy { stop_grace_ms: Some(100), ..policy() }).await?;
-    assert_eq!(fixture.watch(&push).ended().await?.exit_code, 1);
+    let only_pid = async || <[u32; 1]>::try_from(service_pids(&fixture.fleet.agents[0])).ok();
+    let [old] = poll_until("one copy runs", only_pid).await?;
+    let stalls_old_process = Recipe { prelude: format!("kill -STOP {old}; exit 1"), ..Recipe::good("r2") };
+    let push = fixture
+        .push(&fixture.release(&stalls_old_process)?, v1::Policy { stop_grace_ms: Some(100), ..policy() })
+        .await?;
+    assert_eq!(fixture.watch(&push).wait_for_end().await?.exit_code, 1);
     assert_ne!(fixture.pids().await?["h1"], old);
     Ok(())
 }
@@ -182,10 +190,10 @@ async fn broken_old_process_is_restarted() -> Result<()> {
 #[ignore = "slow"]
 async fn single_copy_service_halts_without_quarantine() -> Result<()> {
     let lock = tempfile::NamedTempFile::new()?;
-    let first =
+    let prelude =
         format!("exec 9<'{}'; flock -n 9 || {{ echo the lock is taken; exit 1; }}", lock.path().display());
-    let recipe = |name| Recipe { first: first.clone(), ..Recipe::good(name) };
-    let fixture = serving(1, "", &recipe("r1")).await?;
+    let recipe = |name| Recipe { prelude: prelude.clone(), ..Recipe::good(name) };
+    let fixture = start_fleet(1, "", &recipe("r1")).await?;
     let load = fixture.load()?;
     let second = fixture.release(&recipe("r2"))?;
     for command in [RESTART.to_owned(), format!("push {second} --service web --wait")] {
@@ -204,13 +212,13 @@ async fn single_copy_service_halts_without_quarantine() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn busy_port_holds_and_removing_beside_moves_back() -> Result<()> {
-    let mut fixture = serving(1, "", &Recipe::good("r1")).await?;
+    let mut fixture = start_fleet(1, "", &Recipe::good("r1")).await?;
     let port_holder = TcpListener::bind((fixture.fleet.agents[0].address.ip(), BESIDE_PORT))?;
     let push = fixture.push(&fixture.release(&Recipe::good("r2"))?, policy()).await?;
     wait_for_output(&fixture, "status", &format!("port {BESIDE_PORT} is taken by")).await?;
-    assert_eq!(fixture.migrations_of("r2"), 0);
+    assert_eq!(fixture.migration_count("r2"), 0);
     drop(port_holder);
-    assert_eq!(fixture.watch(&push).ended().await?.exit_code, 0);
+    assert_eq!(fixture.watch(&push).wait_for_end().await?.exit_code, 0);
 
     fixture.fleet.stop(0).await?;
     AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[0].config)
@@ -232,7 +240,7 @@ async fn overlap_needs_new_agents_and_blocks_downgrade() -> Result<()> {
         agent.program = Some(Released::FIRST.agent()?);
     }
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     older.replace("[service.web]", &format!("[service.web]\nbeside = {BESIDE_PORT}"))?;
     upgrade(&mut fixture, 0).await?;
     fixture.serve(&Recipe::good("r1")).await?;
@@ -252,12 +260,12 @@ async fn overlap_needs_new_agents_and_blocks_downgrade() -> Result<()> {
     drain_forever(&fixture);
     run_ok(&fixture, &[0], RESTART).await?;
     fixture.fleet.kill(0)?;
-    let both = service_pids(&fixture.fleet.agents[0]);
+    let pids = service_pids(&fixture.fleet.agents[0]);
     older.replace("beside =", "# beside =")?;
     let ended = older.run_to_exit().await?;
-    // A voter stops at its log, any other host at its ledger.
+    // The old agent fails to parse the Raft log on a voter, and the ledger on any other host.
     assert!(ended.code != 0 && ended.output.contains("unknown variant"), "{}", ended.output);
-    assert_eq!((both.len(), &both), (2, &service_pids(&fixture.fleet.agents[0])));
+    assert_eq!((pids.len(), &pids), (2, &service_pids(&fixture.fleet.agents[0])));
     Ok(())
 }
 
@@ -280,13 +288,13 @@ async fn ports_cannot_be_swapped_during_a_drain() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn first_overlap_detects_dependence_on_old_process() -> Result<()> {
-    let fixture = serving(1, "", &Recipe::good("r1")).await?;
+    let fixture = start_fleet(1, "", &Recipe::good("r1")).await?;
     let old = tests::service_pid(&fixture.fleet.agents[0])?;
-    // Like a second process that only hands its work to the first one.
-    let first = format!(
+    // Imitate a program whose second process only hands its work to the first: the new process dies with the old one.
+    let prelude = format!(
         "if kill -0 {old}; then (while kill -0 {old}; do sleep 0.02; done; kill -9 $$) & fi 2>/dev/null"
     );
-    let source = fixture.release(&Recipe { first, ..Recipe::good("r2") })?;
+    let source = fixture.release(&Recipe { prelude, ..Recipe::good("r2") })?;
     let (code, output) = tests::run_cli(&fixture, &[0], &format!("push {source} --wait")).await?;
     assert!(code != 0 && output.contains("failed"), "{code}: {output}");
     Ok(())

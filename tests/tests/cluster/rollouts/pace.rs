@@ -1,4 +1,5 @@
-//! Hosts that change together, the fallback to stopping first, and rollbacks that must not get stuck.
+//! Updates of several hosts at once, the fallback from a blue-green update to stopping the old release first, and
+//! rollbacks that must not get stuck.
 
 use std::{fs, net::TcpListener};
 
@@ -6,18 +7,18 @@ use anyhow::{Context, Result};
 use demo::{
     fleet::BESIDE_PORT,
     programs::Programs,
-    releases::{Bad, Recipe},
+    releases::{Defect, Recipe},
 };
 use tests::{TestFleet, expect_exit, poll_until, run_cli, run_ok, service_pids, wait_for_output};
 
 const FALLBACK: &str = "now stops the old release first";
 
-async fn site(hosts: usize, first: &Recipe) -> Result<TestFleet> {
+async fn start_fleet(hosts: usize, first: &Recipe) -> Result<TestFleet> {
     let mut fixture =
         TestFleet::with_service_config(hosts, &format!("beside = {BESIDE_PORT}\nbeside_fallback = true\n"))
             .await?;
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     fixture.serve(first).await?;
     fixture.set_policy("after_canary = 'together'\ndeadlines.healthy = '10s'").await?;
     Ok(fixture)
@@ -28,21 +29,21 @@ async fn push(fixture: &TestFleet, recipe: &Recipe, expected: (i32, &str)) -> Re
 }
 
 /// A release whose `bin/serve` begins with these commands.
-fn starting_with(name: &str, commands: &str) -> Recipe {
-    Recipe { first: commands.into(), ..Recipe::good(name) }
+fn recipe_with_prelude(name: &str, commands: &str) -> Recipe {
+    Recipe { prelude: commands.into(), ..Recipe::good(name) }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn hosts_change_together_without_a_failed_request() -> Result<()> {
-    let fixture = site(3, &Recipe::good("r1")).await?;
+    let fixture = start_fleet(3, &Recipe::good("r1")).await?;
     let load = fixture.load()?;
-    // After the canary, each host starts only once the other one does.
+    // h1 is the canary. The services on h2 and h3 wait for each other, so they start only if both update at once.
     let dir = fixture.dir().display();
     let barrier = format!(
         "touch '{dir}'/up-$DEPLOYINATOR_HOST
         until [ $DEPLOYINATOR_HOST = h1 ] || [ -e '{dir}/up-h2' -a -e '{dir}/up-h3' ]; do sleep 0.05; done"
     );
-    let output = push(&fixture, &starting_with("r2", &barrier), (0, "web is live")).await?;
+    let output = push(&fixture, &recipe_with_prelude("r2", &barrier), (0, "web is live")).await?;
     assert!(
         ["took ", "migration ", ", canary ", ", other hosts "].iter().all(|it| output.contains(it)),
         "{output}"
@@ -56,13 +57,13 @@ async fn hosts_change_together_without_a_failed_request() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn stop_first_fallback_is_remembered() -> Result<()> {
-    let fixture = site(2, &Recipe::good("r1")).await?;
+    let fixture = start_fleet(2, &Recipe::good("r1")).await?;
     let load = fixture.load()?;
-    push(&fixture, &Recipe { bad: Some(Bad::Exit), ..Recipe::good("bad") }, (1, "quarantined")).await?;
+    push(&fixture, &Recipe { bad: Some(Defect::Exit), ..Recipe::good("bad") }, (1, "quarantined")).await?;
     let lock = format!("exec 9> '{}'/lock-$DEPLOYINATOR_HOST; flock -n 9 || exit 1", fixture.dir().display());
-    push(&fixture, &starting_with("r2", &lock), (0, "starting: beside")).await?;
-    push(&fixture, &starting_with("r3", &lock), (0, FALLBACK)).await?;
-    let output = push(&fixture, &starting_with("r4", &lock), (0, "could not run twice")).await?;
+    push(&fixture, &recipe_with_prelude("r2", &lock), (0, "starting: beside")).await?;
+    push(&fixture, &recipe_with_prelude("r3", &lock), (0, FALLBACK)).await?;
+    let output = push(&fixture, &recipe_with_prelude("r4", &lock), (0, "could not run twice")).await?;
     let output = output + &run_ok(&fixture, &[0], "rollback --wait").await?;
     assert!(!output.contains("failed"), "{output}");
     expect_exit(&fixture, &[], 0, "restart web --wait", (0, FALLBACK)).await?;
@@ -77,17 +78,17 @@ async fn stop_first_fallback_is_remembered() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn second_copy_that_fails_in_its_soak_falls_back() -> Result<()> {
-    let fixture = site(2, &Recipe::good("r1")).await?;
+    let fixture = start_fleet(2, &Recipe::good("r1")).await?;
     let policy = fixture.dir().join("long-soak.toml");
     fs::write(&policy, "after_canary = 'together'\nsoak = '8s'")?;
     run_ok(&fixture, &[0], &format!("policy set {} web", policy.display())).await?;
-    // The second copy passes its probe, and is killed when the test sees it soak.
+    // The new process, which runs beside the old one, passes its probe. The test kills it once it is soaking.
     let kill = fixture.dir().join("kill");
     let watchdog = format!(
         "[ $DEPLOYINATOR_SIDE = a ] || (until [ -e '{}' ]; do sleep 0.05; done; kill -9 $$) &",
         kill.display()
     );
-    let recipe = starting_with("r2", &watchdog);
+    let recipe = recipe_with_prelude("r2", &watchdog);
     let is_soaking = |status: &_| {
         let change = tests::host(status, "h1").and_then(|host| host.change.as_ref());
         change.is_some_and(|change| change.phase() == api::v1::HostPhase::Soaking)
@@ -104,18 +105,18 @@ async fn second_copy_that_fails_in_its_soak_falls_back() -> Result<()> {
 async fn second_copy_without_its_inner_port_is_not_healthy() -> Result<()> {
     let backend = format!("'{}' --port 9000 &", Programs::find()?.service.display());
     for (hosts, expected) in [(1, (3, "halted")), (2, (0, FALLBACK))] {
-        let fixture = site(hosts, &starting_with("r1", &backend)).await?;
-        let output = push(&fixture, &starting_with("r2", &backend), expected).await?;
+        let fixture = start_fleet(hosts, &recipe_with_prelude("r1", &backend)).await?;
+        let output = push(&fixture, &recipe_with_prelude("r2", &backend), expected).await?;
         assert!(output.contains("also listens on port 9000"), "{output}");
-        tests::answer_at(fixture.fleet.agents[0].address.ip(), 9000).await?;
+        tests::query_release_at(fixture.fleet.agents[0].address.ip(), 9000).await?;
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn taken_second_port_and_new_instances_stop_first() -> Result<()> {
-    let fixture = site(2, &Recipe::good("r1")).await?;
+async fn busy_port_or_new_instance_count_causes_fallback() -> Result<()> {
+    let fixture = start_fleet(2, &Recipe::good("r1")).await?;
     let taken = TcpListener::bind((fixture.fleet.agents[1].address.ip(), BESIDE_PORT))?;
     push(&fixture, &Recipe::good("r2"), (0, FALLBACK)).await?;
     drop(taken);
@@ -168,7 +169,9 @@ async fn rollback_blames_target_only_if_current_works() -> Result<()> {
     let marker = |name: &str| fixture.dir().join(format!("{name}-fails"));
     let markers = ["r2", "r3"].map(marker);
     for (name, marker) in ["r2", "r3"].into_iter().zip(&markers) {
-        fixture.serve(&starting_with(name, &format!("[ ! -e '{}' ] || exit 1", marker.display()))).await?;
+        fixture
+            .serve(&recipe_with_prelude(name, &format!("[ ! -e '{}' ] || exit 1", marker.display())))
+            .await?;
         fs::write(marker, "")?;
     }
     expect_exit(&fixture, &[], 0, "rollback --wait", (2, "fails on h1 too")).await?;
@@ -187,8 +190,8 @@ async fn rollback_confirms_repeats_and_refuses_lost_target() -> Result<()> {
     for number in 2..10 {
         fixture.serve(&Recipe::good(&format!("r{number}"))).await?;
     }
-    push(&fixture, &Recipe { bad: Some(Bad::Exit), ..Recipe::good("bad") }, (1, "rolled back")).await?;
-    assert_eq!(crate::applications::data::decline(&fixture, "rollback", false).await?, Some(5));
+    push(&fixture, &Recipe { bad: Some(Defect::Exit), ..Recipe::good("bad") }, (1, "rolled back")).await?;
+    assert_eq!(crate::applications::data::run_and_decline(&fixture, "rollback", false).await?, Some(5));
 
     let copy = fixture.fleet.agents[0].state.join("releases").join(&first.id);
     poll_until("the host has deleted its copy", async || (!copy.exists()).then_some(())).await?;
@@ -203,7 +206,8 @@ async fn rollback_confirms_repeats_and_refuses_lost_target() -> Result<()> {
 #[ignore = "slow"]
 async fn fallback_covers_rollbacks_but_not_a_sole_host() -> Result<()> {
     let fixture =
-        site(2, &starting_with("r1", &format!("export PORT={}", demo::fleet::SERVICE_PORT))).await?;
+        start_fleet(2, &recipe_with_prelude("r1", &format!("export PORT={}", demo::fleet::SERVICE_PORT)))
+            .await?;
     let status = fixture.fleet.status().await?;
     let first = tests::web(&status).and_then(|web| web.completed.clone()).context("missing release")?.id;
     for name in ["r2", "r3"] {
@@ -212,7 +216,8 @@ async fn fallback_covers_rollbacks_but_not_a_sole_host() -> Result<()> {
     expect_exit(&fixture, &[], 0, &format!("rollback --to {first} --wait"), (0, FALLBACK)).await?;
     run_ok(&fixture, &[0], "hosts exclude h2 --reason off --yes").await?;
     let output =
-        push(&fixture, &Recipe { bad: Some(Bad::Exit), ..Recipe::good("bad") }, (1, "quarantined")).await?;
+        push(&fixture, &Recipe { bad: Some(Defect::Exit), ..Recipe::good("bad") }, (1, "quarantined"))
+            .await?;
     assert!(!output.contains(FALLBACK), "{output}");
     Ok(())
 }

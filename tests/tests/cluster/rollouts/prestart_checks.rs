@@ -7,7 +7,7 @@ use api::v1;
 use demo::{fleet::SERVICE_PORT, releases::Recipe};
 use tests::{TestFleet, WAIT_TIMEOUT, hold, policy, run_cli};
 
-/// Waits until the push is held with these words.
+/// Waits for a staging hold whose text contains `expected`.
 async fn wait_until_held(fixture: &mut TestFleet, expected: &str) -> Result<()> {
     let has_hold = |status: &v1::StatusResponse| {
         hold(status, "staging").is_some_and(|hold| hold.text.contains(expected))
@@ -22,7 +22,7 @@ async fn missing_environment_file_holds_the_push() -> Result<()> {
     fs::write(&file, "A=1\n")?;
     let mut fixture = TestFleet::with_service_config(2, &format!("environment_files = [{file:?}]\n")).await?;
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     fixture.serve(&Recipe::good("release-1")).await?;
     let before = fixture.pids().await?;
 
@@ -39,7 +39,7 @@ async fn missing_environment_file_holds_the_push() -> Result<()> {
     assert_eq!(fixture.pids().await?, before, "the service should keep running");
 
     fs::write(&file, "A=1\n")?;
-    let ended = fixture.watch(&push).ended().await?;
+    let ended = fixture.watch(&push).wait_for_end().await?;
     assert_eq!(ended.exit_code, 0, "{ended:#?}");
     Ok(())
 }
@@ -49,10 +49,10 @@ async fn missing_environment_file_holds_the_push() -> Result<()> {
 async fn missing_interpreter_holds_until_superseded() -> Result<()> {
     let (mut fixture, _) = TestFleet::serving(1).await?;
     let before = fixture.pids().await?;
-    let windows = fixture.release(&Recipe { migrates: false, ..Recipe::good("release-2") })?;
-    let serve = format!("{windows}/bin/serve");
+    let crlf_release = fixture.release(&Recipe { migrates: false, ..Recipe::good("release-2") })?;
+    let serve = format!("{crlf_release}/bin/serve");
     fs::write(&serve, fs::read_to_string(&serve)?.replace('\n', "\r\n"))?;
-    fixture.push(&windows, policy()).await?;
+    fixture.push(&crlf_release, policy()).await?;
     wait_until_held(&mut fixture, "CR LF").await?;
     assert_eq!(fixture.pids().await?, before, "the service should keep running");
     fixture.serve(&Recipe::good("release-3")).await?;
@@ -66,7 +66,7 @@ async fn busy_port_holds_the_push_and_reports_its_owner() -> Result<()> {
     let push = fixture.push(&fixture.release(&Recipe::good("release-1"))?, policy()).await?;
     wait_until_held(&mut fixture, &format!("(pid {})", std::process::id())).await?;
     drop(port_holder);
-    let ended = fixture.watch(&push).ended().await?;
+    let ended = fixture.watch(&push).wait_for_end().await?;
     assert_eq!(ended.exit_code, 0, "{ended:#?}");
     Ok(())
 }

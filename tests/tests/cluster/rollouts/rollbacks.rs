@@ -4,27 +4,29 @@ use std::fs;
 
 use anyhow::{Context, Result};
 use api::v1::{Basis, RollbackRequest};
-use demo::releases::{Bad, Recipe};
-use tests::{TestFleet, by, client, expect_exit, run_cli, run_ok, web};
+use demo::releases::{Defect, Recipe};
+use tests::{TestFleet, client, expect_exit, run_cli, run_ok, test_operator, web};
 use tonic::Code;
 
 /// While this file exists, releases 2 and 3 do not start.
-const GATE: &str = "gate";
+const BLOCK_START_FILE: &str = "gate";
 
-/// One host after releases 1 to 3, each with a migration and a git revision; and their ids.
+/// Deploys releases 1 to 3 to one host, and returns the fleet and the release ids. Each release has a migration, and
+/// releases 2 and 3 have a git revision.
 async fn after_three_releases() -> Result<(TestFleet, Vec<String>)> {
     let (fixture, first) = TestFleet::serving(1).await?;
     let mut ids = vec![first.release.context("missing release")?.id];
     for (name, revision) in [("release-2", "2222abcdef"), ("release-3", "3333abcdef")] {
-        let first = format!("while [ -e '{}' ]; do sleep 0.05; done", fixture.dir().join(GATE).display());
-        let source = fixture.release(&Recipe { first, ..Recipe::good(name) })?;
+        let prelude =
+            format!("while [ -e '{}' ]; do sleep 0.05; done", fixture.dir().join(BLOCK_START_FILE).display());
+        let source = fixture.release(&Recipe { prelude, ..Recipe::good(name) })?;
         run_ok(&fixture, &[0], &format!("push {source} --git-rev {revision} --wait")).await?;
-        ids.push(completed(&fixture).await?);
+        ids.push(completed_release(&fixture).await?);
     }
     Ok((fixture, ids))
 }
 
-async fn completed(fixture: &TestFleet) -> Result<String> {
+async fn completed_release(fixture: &TestFleet) -> Result<String> {
     let status = fixture.fleet.status().await?;
     Ok(web(&status).and_then(|web| web.completed.clone()).context("missing completed release")?.id)
 }
@@ -35,13 +37,13 @@ async fn concurrent_rollbacks_go_back_one_release() -> Result<()> {
     let (mut fixture, ids) = after_three_releases().await?;
     let basis = Some(Basis { revision: fixture.fleet.status().await?.revision, active: None });
     // Keep the rollback from finishing until both commands have returned.
-    fs::write(fixture.dir().join(GATE), "")?;
+    fs::write(fixture.dir().join(BLOCK_START_FILE), "")?;
     tokio::try_join!(run_ok(&fixture, &[0], "rollback web"), run_ok(&fixture, &[0], "rollback web"))?;
-    fs::remove_file(fixture.dir().join(GATE))?;
-    fixture.all_on(&ids[1]).await?;
+    fs::remove_file(fixture.dir().join(BLOCK_START_FILE))?;
+    fixture.wait_until_all_serve(&ids[1]).await?;
 
-    let late = RollbackRequest { service: "web".into(), by: by("the same alarm"), basis };
-    let refused = client(fixture.fleet.agents[0].address).await?.rollback(late).await;
+    let stale_request = RollbackRequest { service: "web".into(), by: test_operator("the same alarm"), basis };
+    let refused = client(fixture.fleet.agents[0].address).await?.rollback(stale_request).await;
     assert_eq!(refused.err().map(|status| status.code()), Some(Code::Aborted));
     assert_eq!(fixture.history_at(0).await?.len(), 4);
     Ok(())
@@ -52,22 +54,22 @@ async fn concurrent_rollbacks_go_back_one_release() -> Result<()> {
 async fn rollback_lists_crossed_migrations_and_runs_none() -> Result<()> {
     let (mut fixture, ids) = after_three_releases().await?;
     let output = run_ok(&fixture, &[0], &format!("rollback --to {} --dry-run", ids[0])).await?;
-    let names = |output: &str| {
+    let listed_migrations = |output: &str| {
         ids.iter().map(|id| output.contains(&format!("bin/migrate of {}", &id[..12]))).collect::<Vec<_>>()
     };
-    assert_eq!(names(&output), [false, true, true], "{output}");
+    assert_eq!(listed_migrations(&output), [false, true, true], "{output}");
     assert_eq!(fixture.history_at(0).await?.len(), 3, "a dry run should change nothing");
     let output = run_ok(&fixture, &[0], "rollback --to 2222abc --wait").await?;
-    assert_eq!(names(&output), [false, false, true], "{output}");
+    assert_eq!(listed_migrations(&output), [false, false, true], "{output}");
     assert!(!output.contains("migrating"), "{output}");
-    fixture.all_on(&ids[1]).await.map(drop)
+    fixture.wait_until_all_serve(&ids[1]).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn rollback_from_an_inactive_release_is_a_no_op() -> Result<()> {
     let (mut fixture, ids) = after_three_releases().await?;
-    let bad = fixture.release(&Recipe { bad: Some(Bad::Exit), ..Recipe::good("release-4") })?;
+    let bad = fixture.release(&Recipe { bad: Some(Defect::Exit), ..Recipe::good("release-4") })?;
     assert_eq!(run_cli(&fixture, &[0], &format!("push {bad} --git-rev 4444abcdef --wait")).await?.0, 1);
     for from in ["4444abcdef", &bad] {
         expect_exit(&fixture, &[], 0, &format!("rollback --from {from} --wait"), (0, "nothing to do"))
@@ -75,9 +77,9 @@ async fn rollback_from_an_inactive_release_is_a_no_op() -> Result<()> {
     }
     expect_exit(&fixture, &[], 0, "rollback --dry-run", (0, "already rolled back")).await?;
     expect_exit(&fixture, &[], 0, "rollback --from 5555", (5, "no release")).await?;
-    fixture.all_on(&ids[2]).await?;
+    fixture.wait_until_all_serve(&ids[2]).await?;
     for _ in 0..2 {
         run_ok(&fixture, &[0], &format!("rollback --from {} --wait", ids[2])).await?;
     }
-    fixture.all_on(&ids[1]).await.map(drop)
+    fixture.wait_until_all_serve(&ids[1]).await.map(drop)
 }

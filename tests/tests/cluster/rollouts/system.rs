@@ -1,4 +1,5 @@
-//! Roles, refusals and compatibility of system releases. These agents run without systemd, so they refuse all of them.
+//! Roles, refusals and compatibility of system releases, which update a host's operating system. The test agents run
+//! without systemd, so they refuse to apply any system release.
 
 use std::{fs, net::TcpListener, os::unix::fs::PermissionsExt as _};
 
@@ -10,13 +11,13 @@ use tests::{AgentCommand, TestFleet, expect_exit, run_ok};
 
 const SYSTEM: &str = "[system]\nkind = 'script'\n";
 
-async fn started(mut fixture: TestFleet) -> Result<TestFleet> {
+async fn start_fleet(mut fixture: TestFleet) -> Result<TestFleet> {
     for agent in &fixture.fleet.agents {
         AgentCommand::new(fixture.agent_program(), &agent.config)
             .replace("[service.web]", &format!("{SYSTEM}[service.web]"))?;
     }
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     let hosts = fixture.fleet.agents.len();
     let has_reported = |host: &&v1::HostStatus| host.system.as_ref().is_some_and(|it| it.kind == "script");
     fixture
@@ -46,24 +47,24 @@ fn person(fixture: &TestFleet, name: &str) -> Result<Vec<(String, String)>> {
 async fn role_for_all_services_does_not_cover_the_system() -> Result<()> {
     let people = "[people.bob]\nrole = 'operator'\n[people.eve]\nrole = 'operator'\n\
                   [people.ci]\nrole = 'deployer'\nservices = ['@system']\n";
-    let mut fixture = started(TestFleet::headless(3, people)?).await?;
+    let mut fixture = start_fleet(TestFleet::headless(3, people)?).await?;
     let leader = fixture.leader().await?;
-    let called = fixture.other_than(&[leader])?;
-    fixture.fleet.stop(called).await?;
+    let contacted = fixture.other_than(&[leader])?;
+    fixture.fleet.stop(contacted).await?;
     // Only this agent lets eve change the system, so it is the leader that must refuse.
-    AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[called].config)
+    AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[contacted].config)
         .replace("[people.eve]", "[people.eve]\nservices = ['@system']")?;
-    fixture.fleet.start(called)?;
-    fixture.wait_at(called, "the agent's roles differ", |status| status.other_roles.len() == 1).await?;
+    fixture.fleet.start(contacted)?;
+    fixture.wait_at(contacted, "the agent's roles differ", |status| status.other_roles.len() == 1).await?;
 
     let push = format!("system push {}", release(&fixture)?);
     let bob = person(&fixture, "bob")?;
     let eve = person(&fixture, "eve")?;
     let ci = person(&fixture, "ci")?;
-    expect_exit(&fixture, &ci, called, &format!("{push} --wait"), (3, "refuses this system")).await?;
-    expect_exit(&fixture, &ci, called, "system reboot", (5, "halted")).await?;
-    expect_exit(&fixture, &ci, called, "system reboot --witness", (5, "confirm each other")).await?;
-    expect_exit(&fixture, &ci, called, "restart", (5, "needs deployer of web")).await?;
+    expect_exit(&fixture, &ci, contacted, &format!("{push} --wait"), (3, "refuses this system")).await?;
+    expect_exit(&fixture, &ci, contacted, "system reboot", (5, "halted")).await?;
+    expect_exit(&fixture, &ci, contacted, "system reboot --witness", (5, "confirm each other")).await?;
+    expect_exit(&fixture, &ci, contacted, "restart", (5, "needs deployer of web")).await?;
     let refused = (5, "with \"@system\" in people.");
     let exclude = "hosts exclude h1 --reason test --yes";
     for arguments in [
@@ -73,21 +74,21 @@ async fn role_for_all_services_does_not_cover_the_system() -> Result<()> {
         "system abort",
         &format!("{exclude} --service @system"),
     ] {
-        expect_exit(&fixture, &bob, called, arguments, refused).await?;
-        expect_exit(&fixture, &eve, called, arguments, refused).await?;
+        expect_exit(&fixture, &bob, contacted, arguments, refused).await?;
+        expect_exit(&fixture, &eve, contacted, arguments, refused).await?;
     }
-    expect_exit(&fixture, &bob, called, "system watch --witness", refused).await?;
-    expect_exit(&fixture, &bob, called, "system history", (0, "halted")).await?;
-    expect_exit(&fixture, &bob, called, exclude, (0, "@system is unchanged")).await?;
-    expect_exit(&fixture, &[], called, exclude, (0, "excluded from web, @system")).await?;
+    expect_exit(&fixture, &bob, contacted, "system watch --witness", refused).await?;
+    expect_exit(&fixture, &bob, contacted, "system history", (0, "halted")).await?;
+    expect_exit(&fixture, &bob, contacted, exclude, (0, "@system is unchanged")).await?;
+    expect_exit(&fixture, &[], contacted, exclude, (0, "excluded from web, @system")).await?;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn system_and_service_commands_stay_separate() -> Result<()> {
-    let fixture = started(TestFleet::plaintext(1).await?).await?;
+    let fixture = start_fleet(TestFleet::plaintext(1).await?).await?;
     let push = format!("system push {}", release(&fixture)?);
-    for (arguments, end) in [
+    for (arguments, expected) in [
         ("status --check", (0, "@system  no system release yet")),
         (&format!("{push} --dry-run"), (0, "no previous bin/apply on h1")),
         (&format!("{push} --witness"), (5, "from the host itself")),
@@ -101,7 +102,7 @@ async fn system_and_service_commands_stay_separate() -> Result<()> {
         ("hosts drain h1 --service @system", (5, "not to @system")),
         ("hosts list", (0, "@system ok (original)")),
     ] {
-        println!("{}", expect_exit(&fixture, &[], 0, arguments, end).await?);
+        println!("{}", expect_exit(&fixture, &[], 0, arguments, expected).await?);
     }
     let status: Value = serde_json::from_str(&run_ok(&fixture, &[0], "status --output json").await?)?;
     assert_eq!(status["services"].as_array().map(Vec::len), Some(1));
@@ -113,7 +114,7 @@ async fn system_and_service_commands_stay_separate() -> Result<()> {
 tests::for_each_release!(below level 3: older_cli_does_not_list_the_system);
 
 async fn older_cli_does_not_list_the_system(released: Released) -> Result<()> {
-    let fixture = started(TestFleet::plaintext(1).await?).await?;
+    let fixture = start_fleet(TestFleet::plaintext(1).await?).await?;
     let push = format!("system push {} --wait", release(&fixture)?);
     expect_exit(&fixture, &[], 0, &push, (3, "h1 refuses this system")).await?;
     for arguments in ["status", "events", "locks list", "hosts list", "cluster show", "policy show"] {
@@ -128,9 +129,9 @@ async fn older_cli_does_not_list_the_system(released: Released) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn witness_checks_only_an_enrolled_host_that_has_asked() -> Result<()> {
-    let fixture = started(TestFleet::plaintext(3).await?).await?;
-    let cluster = fixture.wait_at(0, "a status", |_| true).await?.cluster;
+async fn witness_refuses_unrequested_callbacks() -> Result<()> {
+    let fixture = start_fleet(TestFleet::plaintext(3).await?).await?;
+    let cluster = fixture.wait_at(0, "the agent answers", |_| true).await?.cluster;
     let bystander = TcpListener::bind((fixture.fleet.agents[1].address.ip(), 0))?;
     bystander.set_nonblocking(true)?;
     let request = v1::CallBackRequest {
@@ -149,6 +150,6 @@ async fn witness_checks_only_an_enrolled_host_that_has_asked() -> Result<()> {
         tests::poll_until("the witness knows h2", async || witness.call_back(request.clone()).await.ok())
             .await?;
     assert!(answer.get_ref().failure().contains("has not asked"), "{answer:?}");
-    assert!(bystander.accept().is_err(), "the witness connected to it");
+    assert!(bystander.accept().is_err(), "the witness must not connect to an unrelated listener");
     Ok(())
 }

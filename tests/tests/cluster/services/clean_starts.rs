@@ -9,7 +9,7 @@ use tests::TestFleet;
 /// Imitates `nohup deployinatord run &` on a host with a strict umask.
 const NOHUP_WRAPPER: [&str; 3] = ["sh", "-c", "trap '' HUP; umask 077; exec \"$0\" \"$@\""];
 
-/// A main process that runs the service as a worker, and sends it SIGTERM on SIGHUP.
+/// A script for a main process that runs the service as a child worker. On SIGHUP, it sends SIGTERM to the worker.
 const MASTER: &str = r#"if [ -z "$WORKER" ]; then
     trap 'kill -TERM $worker' HUP
     WORKER=1 "$0" & worker=$!
@@ -25,10 +25,10 @@ async fn stop_signal_reaches_only_main_process_under_nohup() -> Result<()> {
         TestFleet::with_service_config(1, "stop_signal = \"SIGHUP\"\nkill_mode = \"mixed\"\n").await?;
     fixture.fleet.agents[0].wrapper = NOHUP_WRAPPER.map(String::from).to_vec();
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     let report = fixture.dir().join("report");
-    let first = MASTER.replace("REPORT", &format!("'{}'", report.display()));
-    fixture.serve(&Recipe { first, ..Recipe::good("release-1") }).await?;
+    let prelude = MASTER.replace("REPORT", &format!("'{}'", report.display()));
+    fixture.serve(&Recipe { prelude, ..Recipe::good("release-1") }).await?;
     fixture.serve(&Recipe::good("release-2")).await?;
     // A worker that received SIGHUP directly would exit with 129.
     let report = fs::read_to_string(report).context("read the main process's report")?;

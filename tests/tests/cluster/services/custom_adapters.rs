@@ -7,8 +7,8 @@ use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
 
 use anyhow::Result;
 
-/// Replaces an executable script atomically. `sh` writes it: a file that this process had open for writing may be busy
-/// in the child of another test.
+/// Replaces an executable script atomically. `sh` writes it, because another test's forked child could inherit a
+/// write descriptor from this process, and running the script would then fail with `ETXTBSY`.
 async fn install(path: &Path, text: &str) -> Result<()> {
     let next = path.with_extension("next");
     let mut write = tokio::process::Command::new("sh");

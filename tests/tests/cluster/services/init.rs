@@ -5,12 +5,12 @@ use std::{fs, os::unix::fs::PermissionsExt as _};
 use anyhow::{Context, Result};
 use demo::{reaper, releases::Recipe};
 use rustix::process::{Pid, Signal};
-use tests::{TestFleet, WAIT_TIMEOUT, answer, as_pid_1, keeper_of, poll_until, service_pid, signal};
+use tests::{TestFleet, WAIT_TIMEOUT, as_pid_1, keeper_of, poll_until, query_release, service_pid, signal};
 
-/// One host that starts under `init`, if this machine allows that.
+/// A fleet of one host whose agent starts under `init`. Returns `None` if this machine cannot create a PID namespace.
 async fn container(service: &str) -> Result<Option<TestFleet>> {
     let Some(mut prefix) = as_pid_1() else { return Ok(None) };
-    // Replaces the harness's `run`.
+    // The harness starts `deployinatord run`. This wrapper replaces the subcommand `run` with `init`.
     prefix.extend(["sh", "-c", "shift; exec \"$0\" init \"$@\""].map(String::from));
     let mut fixture = TestFleet::with_service_config(1, service).await?;
     fixture.fleet.agents[0].wrapper = prefix;
@@ -18,12 +18,13 @@ async fn container(service: &str) -> Result<Option<TestFleet>> {
 }
 
 /// The child of `parent` that runs this subcommand.
-fn child(parent: Pid, subcommand: &str) -> Result<Pid> {
-    let has = |pid: Pid, file: &str, text: String| {
+fn find_child(parent: Pid, subcommand: &str) -> Result<Pid> {
+    let proc_file_contains = |pid: Pid, file: &str, text: String| {
         fs::read_to_string(format!("/proc/{pid}/{file}")).is_ok_and(|it| it.contains(&text))
     };
     let matches = |pid: &Pid| {
-        has(*pid, "status", format!("PPid:\t{parent}\n")) && has(*pid, "cmdline", format!("\0{subcommand}\0"))
+        proc_file_contains(*pid, "status", format!("PPid:\t{parent}\n"))
+            && proc_file_contains(*pid, "cmdline", format!("\0{subcommand}\0"))
     };
     reaper::descendants()
         .into_iter()
@@ -34,17 +35,17 @@ fn child(parent: Pid, subcommand: &str) -> Result<Pid> {
 /// Returns the pid of `init`, as seen from outside its namespace.
 async fn start(fixture: &mut TestFleet) -> Result<Pid> {
     fixture.fleet.start(0)?;
-    fixture.fleet.formed().await?;
-    child(fixture.fleet.pid(0)?, "init")
+    fixture.fleet.wait_until_formed().await?;
+    find_child(fixture.fleet.pid(0)?, "init")
 }
 
-async fn logs(fixture: &TestFleet, text: &str) -> Result<()> {
+async fn wait_for_log(fixture: &TestFleet, text: &str) -> Result<()> {
     let find = async || fs::read_to_string(&fixture.fleet.agents[0].log).ok()?.find(text);
     poll_until(&format!("the log has {text:?}"), find).await.map(drop)
 }
 
 async fn exit_code(fixture: &mut TestFleet) -> Result<Option<i32>> {
-    Ok(poll_until("init exits", async || fixture.fleet.take_ended(0)).await?.code())
+    Ok(poll_until("init exits", async || fixture.fleet.take_exit_status(0)).await?.code())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -57,20 +58,20 @@ async fn init_restarts_the_agent_and_reaps_orphans() -> Result<()> {
     let service = service_pid(host)?;
     let keeper = keeper_of(host)?;
     signal(init, Signal::HUP)?;
-    logs(&fixture, "the configuration was reloaded").await?;
+    wait_for_log(&fixture, "the configuration was reloaded").await?;
 
     // After the first start, not even an invalid configuration ends the container.
     let config = fs::read(&host.config)?;
     fs::write(&host.config, "[broken")?;
-    signal(child(init, "run")?, Signal::KILL)?;
-    logs(&fixture, "(exit status: 64); restarting it in 500ms").await?;
+    signal(find_child(init, "run")?, Signal::KILL)?;
+    wait_for_log(&fixture, "(exit status: 64); restarting it in 500ms").await?;
     signal(keeper, Signal::KILL)?;
     poll_until("the orphaned keeper is reaped", async || fs::metadata(format!("/proc/{keeper}")).err())
         .await?;
-    answer(host.address.ip()).await?;
+    query_release(host.address.ip()).await?;
 
     fs::write(&host.config, config)?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     assert_eq!(service_pid(&fixture.fleet.agents[0])?, service);
     fixture.serve(&Recipe::good("two")).await.map(drop)
 }
@@ -94,9 +95,9 @@ async fn service_stops_and_returns_with_the_container() -> Result<()> {
         )?;
         fs::set_permissions(&serve, fs::Permissions::from_mode(0o755))?;
         let push = fixture.push(&release, tests::policy()).await?;
-        assert_eq!(fixture.watch(&push).ended().await?.exit_code, 0);
+        assert_eq!(fixture.watch(&push).wait_for_end().await?.exit_code, 0);
         let ip = fixture.fleet.agents[0].address.ip();
-        let id = answer(ip).await?;
+        let id = query_release(ip).await?;
 
         signal(init, stop)?;
         assert_eq!(exit_code(&mut fixture).await?, Some(0));
@@ -104,8 +105,8 @@ async fn service_stops_and_returns_with_the_container() -> Result<()> {
         assert!(!fixture.fleet.log_tail("h1").contains("deployinatord init:"));
 
         start(&mut fixture).await?;
-        assert_eq!(poll_until("the service answers", async || answer(ip).await.ok()).await?, id);
-        assert_eq!(fixture.migrations_of("one"), 1);
+        assert_eq!(poll_until("the service answers", async || query_release(ip).await.ok()).await?, id);
+        assert_eq!(fixture.migration_count("one"), 1);
     }
     Ok(())
 }
@@ -116,7 +117,7 @@ async fn init_needs_pid_1_and_a_valid_configuration() -> Result<()> {
     let Some(mut fixture) = container("prot = 1\n").await? else { return Ok(()) };
     fixture.fleet.start(0)?;
     assert_eq!(exit_code(&mut fixture).await?, Some(64));
-    logs(&fixture, "unknown key").await?;
+    wait_for_log(&fixture, "unknown key").await?;
 
     let mut outside = tokio::process::Command::new(fixture.agent_program());
     outside.args(["init", "--config"]).arg(&fixture.fleet.agents[0].config).kill_on_drop(true);

@@ -6,16 +6,16 @@ use anyhow::Result;
 use demo::{fleet::SERVICE_PORT, releases::Recipe};
 use rustix::process::Signal;
 use tests::{
-    AgentCommand, TestFleet, answer_at, expect_exit, poll_until, run_cli, run_ok, service_pid,
+    AgentCommand, TestFleet, expect_exit, poll_until, query_release_at, run_cli, run_ok, service_pid,
     wait_for_output,
 };
 
 /// One host, whose service writes some of its variables to the file `seen`.
-async fn serving() -> Result<(TestFleet, AgentCommand)> {
+async fn start_fleet() -> Result<(TestFleet, AgentCommand)> {
     let fixture = TestFleet::formed(1).await?;
-    let first =
+    let prelude =
         format!("echo \"$DEPLOYINATOR_SERVICE ${{GREETING-}}\" > '{}'", fixture.dir().join("seen").display());
-    fixture.serve(&Recipe { first, ..Recipe::good("release-1") }).await?;
+    fixture.serve(&Recipe { prelude, ..Recipe::good("release-1") }).await?;
     let daemon = AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[0].config);
     Ok((fixture, daemon))
 }
@@ -29,7 +29,7 @@ async fn wait_until_status_lacks(fixture: &TestFleet, needle: &str) -> Result<()
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn restart_applies_pending_environment_and_port() -> Result<()> {
-    let (fixture, daemon) = serving().await?;
+    let (fixture, daemon) = start_fleet().await?;
     let agent = &fixture.fleet.agents[0];
     let pid = service_pid(agent)?;
     daemon.replace("environment = {", "environment = { GREETING = 'bonjour',")?;
@@ -46,7 +46,7 @@ async fn restart_applies_pending_environment_and_port() -> Result<()> {
     assert_eq!(service_pid(agent)?, pid, "a reload should restart nothing");
     run_ok(&fixture, &[0], "restart --wait").await?;
     assert_eq!(fs::read_to_string(fixture.dir().join("seen"))?, "web bonjour\n");
-    answer_at(agent.address.ip(), 8150).await?;
+    query_release_at(agent.address.ip(), 8150).await?;
     wait_until_status_lacks(&fixture, "applies new settings").await?;
 
     daemon.replace("bonjour", "hello")?;
@@ -61,7 +61,7 @@ async fn restart_applies_pending_environment_and_port() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reload_applies_only_valid_configuration() -> Result<()> {
-    let (fixture, daemon) = serving().await?;
+    let (fixture, daemon) = start_fleet().await?;
     daemon.replace("[service.web]", "[service.jobs]\nnonsense = 1\n[service.web]")?;
     fixture.fleet.signal(0, Signal::HUP)?;
     wait_for_output(&fixture, "status", "h1: keeps its old settings").await?;
@@ -78,7 +78,7 @@ async fn reload_applies_only_valid_configuration() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn removed_but_running_service_is_reported() -> Result<()> {
-    let (mut fixture, daemon) = serving().await?;
+    let (mut fixture, daemon) = start_fleet().await?;
     let pid = service_pid(&fixture.fleet.agents[0])?;
     daemon.replace("[service.web]", "[service.other]")?;
     let notice = format!("still runs service web (pid {pid})");
@@ -95,7 +95,7 @@ async fn removed_but_running_service_is_reported() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn empty_policy_file_gets_a_warning() -> Result<()> {
-    let (fixture, _) = serving().await?;
+    let (fixture, _) = start_fleet().await?;
     let empty = fixture.dir().join("policy.toml");
     fs::write(&empty, "# nothing\n")?;
     expect_exit(&fixture, &[], 0, &format!("policy set {}", empty.display()), (0, "is empty")).await.map(drop)
@@ -104,7 +104,7 @@ async fn empty_policy_file_gets_a_warning() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn restart_waits_if_the_changed_settings_could_not_start() -> Result<()> {
-    let (fixture, daemon) = serving().await?;
+    let (fixture, daemon) = start_fleet().await?;
     let pid = service_pid(&fixture.fleet.agents[0])?;
     daemon.replace("[service.web]", "[service.web]\nenvironment_files = ['/no/such.env']")?;
     run_ok(&fixture, &[0], "restart").await?;
@@ -126,14 +126,14 @@ async fn differing_pending_setting_holds_a_push() -> Result<()> {
     fixture.wait_for_hold("configuration_differs").await?;
     daemon.replace(wrong, &right)?;
     fixture.fleet.signal(1, Signal::HUP)?;
-    assert_eq!(fixture.watch(&push).ended().await?.exit_code, 0);
+    assert_eq!(fixture.watch(&push).wait_for_end().await?.exit_code, 0);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn github_entry_without_repository_gets_a_warning() -> Result<()> {
-    let (fixture, daemon) = serving().await?;
+    let (fixture, daemon) = start_fleet().await?;
     let entry = "[people.approver]\nrole = 'deployer'\noidc.issuer = 'https://token.actions.githubusercontent.com'\n\
                  oidc.claims = { actor_id = '456' }\n[service.web]";
     daemon.replace("[service.web]", entry)?;

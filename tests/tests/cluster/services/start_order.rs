@@ -8,11 +8,14 @@ use demo::{
     fleet::{SERVICE, SERVICE_PORT},
     releases::Recipe,
 };
-use tests::{TestFleet, WAIT_TIMEOUT, answer, answer_at, by, client, host, policy, poll_until, service_pids};
+use tests::{
+    TestFleet, WAIT_TIMEOUT, client, host, policy, poll_until, query_release, query_release_at, service_pids,
+    test_operator,
+};
 
 const DB_PORT: u16 = SERVICE_PORT + 10;
 
-/// One host with two services, `web` after `db`, and both serve.
+/// Starts one host that serves both `web` and `db`. `web` is configured to start after `db`.
 async fn web_after_db() -> Result<(TestFleet, IpAddr)> {
     let mut fixture = TestFleet::with_service_config(1, "after = [\"db\"]\nafter_limit = \"60s\"\n").await?;
     let agent = &fixture.fleet.agents[0];
@@ -24,20 +27,20 @@ async fn web_after_db() -> Result<(TestFleet, IpAddr)> {
     let text = fs::read_to_string(&agent.config)?;
     fs::write(&agent.config, text + &db)?;
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     fixture.serve(&Recipe::good("release-1")).await?;
     let source = fixture.release(&Recipe { start_ms: 3_000, ..Recipe::good("db-1") })?;
     let request = v1::PushRequest {
         service: "db".into(),
         source,
         policy: Some(policy()),
-        by: by("a test"),
+        by: test_operator("a test"),
         provenance: None,
         basis: None,
         ..Default::default()
     };
     client(fixture.fleet.agents[0].address).await?.push(request).await?;
-    poll_until("db serves", async || answer_at(ip, DB_PORT).await.ok()).await?;
+    poll_until("db serves", async || query_release_at(ip, DB_PORT).await.ok()).await?;
     let steady = |status: &v1::StatusResponse| {
         let db = status.services.iter().find(|service| service.service == "db");
         db.is_some_and(|db| db.active.is_none() && db.hosts.iter().all(|host| host.current.is_some()))
@@ -52,13 +55,13 @@ async fn service_waits_for_its_dependency_after_boot() -> Result<()> {
     let before = service_pids(&fixture.fleet.agents[0]);
     assert_eq!(before.len(), 2, "{SERVICE} and db");
     fixture.reboot(0)?;
-    let waits = |status: &v1::StatusResponse| {
+    let is_waiting = |status: &v1::StatusResponse| {
         host(status, "h1").is_some_and(|host| host.waits_for.starts_with("db to be healthy, for "))
     };
-    fixture.wait_at(0, "web waits for db", waits).await?;
+    fixture.wait_at(0, "web waits for db", is_waiting).await?;
     // Without `after`, web would answer long before db, which takes seconds to start.
-    poll_until("web serves again", async || answer(ip).await.ok()).await?;
-    answer_at(ip, DB_PORT).await.context("web was started before db was healthy")?;
+    poll_until("web serves again", async || query_release(ip).await.ok()).await?;
+    query_release_at(ip, DB_PORT).await.context("web was started before db was healthy")?;
     let after = service_pids(&fixture.fleet.agents[0]);
     assert!(after.len() == 2 && !after.iter().any(|pid| before.contains(pid)), "{before:?}, {after:?}");
     Ok(())

@@ -1,4 +1,4 @@
-//! The page in front of an agent with scripted answers.
+//! The web page of `deployinator ui`, connected to a fake agent with scripted responses.
 
 use std::time::UNIX_EPOCH;
 
@@ -12,11 +12,11 @@ use serde_json::json;
 
 use crate::browser::{Browser, ENTER};
 
-const UPDATED: u64 = 600;
-const AT_ONCE: u64 = 100;
+const UPDATED_HOSTS: u64 = 600;
+const HOSTS_PER_TURN: u64 = 100;
 const TURN_MS: u64 = 60_000;
 
-fn name(number: u64) -> String {
+fn host_name(number: u64) -> String {
     format!("i-0a7f3c9e51b2d{number:04}")
 }
 
@@ -24,10 +24,10 @@ fn release(id: &str) -> Option<v1::Release> {
     Some(v1::Release { id: id.into(), ..Default::default() })
 }
 
-fn service(service: &str, hosts: u64) -> v1::ServiceStatus {
+fn service_status(service: &str, hosts: u64) -> v1::ServiceStatus {
     let completed = release("dir-86f0b2eb");
     let host = |number| v1::HostStatus {
-        host: name(number),
+        host: host_name(number),
         current: completed.clone(),
         availability: v1::Availability::In.into(),
         system: (service == api::SYSTEM).then(Default::default),
@@ -42,16 +42,16 @@ fn service(service: &str, hosts: u64) -> v1::ServiceStatus {
 }
 
 /// A rollout to 1,000 hosts, of which one is unreachable.
-fn rolling(began_ms: u64) -> v1::ServiceStatus {
-    let mut web = service("web", 1_000);
+fn service_in_rollout(began_ms: u64) -> v1::ServiceStatus {
+    let mut web = service_status("web", 1_000);
     let target = release("dir-d5a1045d");
     let mut parts = Vec::new();
     for (number, host) in (0..).zip(&mut web.hosts) {
         host.set_part(PartState::Pending);
-        if number < UPDATED {
+        if number < UPDATED_HOSTS {
             host.set_part(PartState::Changed);
             host.current = target.clone();
-        } else if number < UPDATED + AT_ONCE {
+        } else if number < UPDATED_HOSTS + HOSTS_PER_TURN {
             host.set_part(PartState::Changing);
             host.set_availability(v1::Availability::Out);
             host.change = Some(v1::Change { phase: HostPhase::Draining.into(), ..Default::default() });
@@ -59,11 +59,15 @@ fn rolling(began_ms: u64) -> v1::ServiceStatus {
             web.holds.push(v1::Hold {
                 name: "changing".into(),
                 text,
-                host: Some(name(number)),
+                host: Some(host_name(number)),
                 ..Default::default()
             });
         }
-        parts.push(v1::Part { host: name(number), wave: Some((number >= AT_ONCE).into()), state: host.part });
+        parts.push(v1::Part {
+            host: host_name(number),
+            wave: Some((number >= HOSTS_PER_TURN).into()),
+            state: host.part,
+        });
     }
     web.hosts[917].silent_ms = Some(42_000);
     let phase = Some(v1::RolloutPhase { word: v1::RolloutWord::Rolling.into(), ..Default::default() });
@@ -73,15 +77,15 @@ fn rolling(began_ms: u64) -> v1::ServiceStatus {
     web
 }
 
-/// The rollout's events, without the first one.
+/// The hosts' phase changes during the rollout. The rollout's first event is omitted, so the timeline starts partway.
 fn events(began_ms: u64) -> Vec<StreamStep<Item>> {
     let mut steps = Vec::new();
-    for number in 0..UPDATED + AT_ONCE {
-        let start_ms = began_ms + number / AT_ONCE * TURN_MS;
+    for number in 0..UPDATED_HOSTS + HOSTS_PER_TURN {
+        let start_ms = began_ms + number / HOSTS_PER_TURN * TURN_MS;
         let delay_ms = number * 7_919 % 15_000;
         steps.push((start_ms, number, HostPhase::Draining));
         let later = [(15_000, HostPhase::Probing), (25_000, HostPhase::Soaking), (45_000, HostPhase::Steady)];
-        if number < UPDATED {
+        if number < UPDATED_HOSTS {
             steps.extend(later.map(|(after_ms, to)| (start_ms + delay_ms + after_ms, number, to)));
         }
     }
@@ -91,7 +95,7 @@ fn events(began_ms: u64) -> Vec<StreamStep<Item>> {
         at_ms,
         service: Some("web".into()),
         rollout: Some(57),
-        host: Some(name(number)),
+        host: Some(host_name(number)),
         kind: "host_moved".into(),
         text: to.to_string(),
         detail: Some(Detail::HostMoved(v1::HostMoved { to: to.into(), ..Default::default() })),
@@ -101,15 +105,15 @@ fn events(began_ms: u64) -> Vec<StreamStep<Item>> {
 }
 
 async fn open(path: &str) -> Result<(FakeAgent, Page, Browser)> {
-    let began_ms = api::millis(UNIX_EPOCH.elapsed()?) - UPDATED / AT_ONCE * TURN_MS;
-    let mut stopped = v1::ServiceStatus { stopped: Some(Default::default()), ..service("reports", 1) };
+    let began_ms = api::millis(UNIX_EPOCH.elapsed()?) - UPDATED_HOSTS / HOSTS_PER_TURN * TURN_MS;
+    let mut stopped = v1::ServiceStatus { stopped: Some(Default::default()), ..service_status("reports", 1) };
     stopped.hosts[0].set_availability(v1::Availability::Out);
     stopped.hosts[0].change = Some(v1::Change { phase: HostPhase::Parked.into(), ..Default::default() });
-    let services = vec![rolling(began_ms), service("api", 12), stopped];
+    let services = vec![service_in_rollout(began_ms), service_status("api", 12), stopped];
     let status = v1::StatusResponse {
         cluster: "c1-88dd8c7e".into(),
         services,
-        system: Some(service(api::SYSTEM, 1_000)),
+        system: Some(service_status(api::SYSTEM, 1_000)),
         ..Default::default()
     };
     let events = [events(began_ms)].into_iter().chain(vec![Vec::new(); 500]).collect();
@@ -125,16 +129,16 @@ async fn open(path: &str) -> Result<(FakeAgent, Page, Browser)> {
 async fn thousand_hosts_fit_on_a_few_screens() -> Result<()> {
     let (_agent, page, browser) = open("").await?;
     browser.wait_for_text("#services tbody tr:first-child", "600 of 1000 hosts").await?;
-    browser.inspect("large-overview").await?;
+    browser.assert_renders("large-overview").await?;
     browser.eval("$('[id=\"service-@system\"] a').click()").await?;
     browser.wait_for_text("h1", "@system is healthy").await?;
     browser.visit(&format!("{}services/web", page.url)).await?;
-    browser.wait_for_text("#hosts tbody tr:first-child", &name(917)).await?;
+    browser.wait_for_text("#hosts tbody tr:first-child", &host_name(917)).await?;
     browser.wait_for_text("#timeline", "starts partway").await?;
-    browser.inspect("large-service").await?;
-    browser.until("$$('#hosts tbody tr').length == 4 && $('html').scrollHeight < 3000").await?;
+    browser.assert_renders("large-service").await?;
+    browser.wait_until("$$('#hosts tbody tr').length == 4 && $('html').scrollHeight < 3000").await?;
     browser.eval("$('#hosts .more a').click()").await?;
-    browser.until("$$('#hosts tbody tr').length == 1000").await
+    browser.wait_until("$$('#hosts tbody tr').length == 1000").await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -147,7 +151,7 @@ async fn update_keeps_scroll_focus_selection_and_open_details() -> Result<()> {
         .eval("getSelection().selectAllChildren($('[open] .names span')), $('[open] .names').scrollTop = 50")
         .await?;
     let state = "[row.contains(document.activeElement), `${getSelection()}`, $('[open] .names').scrollTop, 500 < scrollY]";
-    let expected = json!([true, name(0), 50, true]);
+    let expected = json!([true, host_name(0), 50, true]);
     assert_eq!(browser.eval(state).await?, expected);
 
     if let Some(Ok(status)) = &mut agent.script().status {
@@ -165,7 +169,7 @@ async fn row_that_moves_keeps_the_focus() -> Result<()> {
     if let Some(Ok(status)) = &mut agent.script().status {
         status.services[1].hosts.clear();
     }
-    browser.until("$$('tbody th').map(it => it.innerText).join() == 'api,web,reports,@system'").await?;
+    browser.wait_until("$$('tbody th').map(it => it.innerText).join() == 'api,web,reports,@system'").await?;
     assert_eq!(browser.eval("document.activeElement.innerText").await?, "api");
     Ok(())
 }

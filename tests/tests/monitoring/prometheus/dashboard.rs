@@ -1,7 +1,7 @@
 //! Tests of the dashboard's panels. Grafana does not run: the tests apply the tiles' value mappings themselves.
 
 use anyhow::{Context, Result};
-use demo::releases::{Bad, Recipe};
+use demo::releases::{Defect, Recipe};
 use rustix::process::{Pid, Signal};
 use serde_json::Value;
 use tests::{TestFleet, enable_metrics, policy, poll_until, run_ok, service_pid, signal};
@@ -63,8 +63,8 @@ fn describe(panel: &Value, series: &Value) -> Option<String> {
 async fn wait_for_tile(prometheus: &Prometheus, title: &str, expected: &str) -> Result<()> {
     let panel = panel(title)?;
     let mut last = Vec::new();
-    let what = format!("{title} shows {expected}");
-    let found = poll_until(&what, async || {
+    let description = format!("{title} shows {expected}");
+    let found = poll_until(&description, async || {
         let series = prometheus.query(query(&panel)).await.ok()?;
         last = series.iter().filter_map(|it| describe(&panel, it)).collect();
         (last == [expected]).then_some(())
@@ -72,7 +72,8 @@ async fn wait_for_tile(prometheus: &Prometheus, title: &str, expected: &str) -> 
     found.await.with_context(|| format!("the tile shows {last:?}"))
 }
 
-/// Without a mapping for null, Grafana uses the colour of the lowest threshold. The mode `name` hides the text.
+/// Without a mapping for null, Grafana gives a tile without data the colour of the lowest threshold. With the text
+/// mode `name`, it hides the tile's value text.
 #[test]
 fn tile_without_data_is_neither_green_nor_blank() -> Result<()> {
     for tile in items(&dashboard()?["panels"]).filter(|it| it["type"] == "stat") {
@@ -80,7 +81,7 @@ fn tile_without_data_is_neither_green_nor_blank() -> Result<()> {
         let defaults = &tile["fieldConfig"]["defaults"];
         let null = items(&defaults["mappings"]).find(|it| it["options"]["match"] == "null");
         let result = &null.with_context(|| format!("{title} has no mapping for null"))?["options"]["result"];
-        // A fleet need not have certificates.
+        // A fleet need not have certificates, so missing data in the certificate tile is not shown as an error.
         let color = if title == "Next certificate expiry" { "text" } else { "red" };
         assert_eq!((&result["text"], &result["color"]), (&defaults["noValue"], &color.into()), "{title}");
         assert_ne!(tile["options"]["textMode"], "name", "{title}");
@@ -93,7 +94,7 @@ async fn panels_follow_a_service_through_its_rollouts() -> Result<()> {
     let mut fixture = TestFleet::headless(1, "")?;
     let targets = enable_metrics(&fixture)?;
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     let prometheus = Prometheus::start(&fixture, &targets).await?;
     wait_for_tile(&prometheus, "Services", "web: not deployed, text").await?;
     for title in [OUTCOME, "Running", "Duration of the last rollout", "Gates and alarms"] {
@@ -105,7 +106,7 @@ async fn panels_follow_a_service_through_its_rollouts() -> Result<()> {
     }
     wait_for_tile(&prometheus, "Services", "web: healthy, green").await?;
     wait_for_tile(&prometheus, OUTCOME, "web completed").await?;
-    let failing = fixture.release(&Recipe { bad: Some(Bad::Exit), ..Recipe::good("release-3") })?;
+    let failing = fixture.release(&Recipe { bad: Some(Defect::Exit), ..Recipe::good("release-3") })?;
     fixture.push(&failing, policy()).await?;
     wait_for_tile(&prometheus, OUTCOME, "web rolled_back").await?;
     let failed_probes = panel("Failed probes")?;

@@ -15,7 +15,8 @@ use super::server::Prometheus;
 const GATES: &str = include_str!("../../../../docs/examples/gates-and-alarms.md");
 const ALARMS: &str = include_str!("../../../../docs/reference/alarms.md");
 
-/// Forwarded calls need the real clock, so the window is always open. The cluster tests use it unchanged.
+/// Rewrites an example's addresses and durations, and keeps its time window always open, because forwarded calls need
+/// the real clock. The cluster tests cover the unchanged window.
 fn adapt(fixture: &TestFleet, example: &str) -> String {
     example
         .replace("prometheus:9090", &Prometheus::address(fixture).to_string())
@@ -27,7 +28,7 @@ fn adapt(fixture: &TestFleet, example: &str) -> String {
 }
 
 /// Three hosts under load, after the guide's first step.
-async fn serving() -> Result<(TestFleet, Prometheus, Load)> {
+async fn start_fleet() -> Result<(TestFleet, Prometheus, Load)> {
     let (fixture, _) = TestFleet::serving(3).await?;
     let tables = adapt(&fixture, code_block(GATES, "Set up")?);
     for (number, agent) in fixture.fleet.agents.iter().enumerate() {
@@ -40,7 +41,7 @@ async fn serving() -> Result<(TestFleet, Prometheus, Load)> {
         .await?;
     }
     let load = fixture.load()?;
-    let prometheus = Prometheus::of_service(&fixture).await?;
+    let prometheus = Prometheus::start_for_service(&fixture).await?;
     prometheus.wait_for("count(rate(http_requests_total[5s]) > 0) == 3").await?;
     Ok((fixture, prometheus, load))
 }
@@ -61,13 +62,13 @@ async fn shell(fixture: &TestFleet, person: &str, script: &str, code: i32) -> Re
 }
 
 /// Pushes a release that fails every request but passes its health check.
-async fn bad_release_is_rolled_back_after_its_canary(fixture: &TestFleet) -> Result<()> {
-    let before = fixture.answers().await?;
+async fn assert_bad_canary_rolls_back(fixture: &TestFleet) -> Result<()> {
+    let before = fixture.served_releases().await?;
     let load = fixture.load()?;
-    fixture.release(&Recipe { first: "export DEMO_BAD=requests".into(), ..Recipe::good("bad") })?;
+    fixture.release(&Recipe { prelude: "export DEMO_BAD=requests".into(), ..Recipe::good("bad") })?;
     let output = shell(fixture, "ci", "deployinator push ./bad web --wait", 1).await?;
     assert!(output.contains("rolled back") && output.contains("alarm errors fired"), "{output}");
-    assert_eq!(fixture.answers().await?, before);
+    assert_eq!(fixture.served_releases().await?, before);
     assert!(load.stop().await.reasons.keys().any(|reason| reason.contains("500")));
 
     let push =
@@ -80,11 +81,11 @@ async fn bad_release_is_rolled_back_after_its_canary(fixture: &TestFleet) -> Res
 
 #[tokio::test(flavor = "multi_thread")]
 async fn guide_policy_passes_good_and_reverts_bad_release() -> Result<()> {
-    let (fixture, _prometheus, load) = serving().await?;
+    let (fixture, _prometheus, load) = start_fleet().await?;
     let [_, policy, set, push, approve] =
         [code_blocks(GATES, "Set up"), code_blocks(GATES, "Release")].concat()[..]
     else {
-        bail!("the guide has other steps");
+        bail!("unexpected number of code blocks in the guide");
     };
     fixture.release(&Recipe::good("release"))?;
     shell(&fixture, "ann", "deployinator policy show web > policy.toml", 0).await?;
@@ -93,20 +94,20 @@ async fn guide_policy_passes_good_and_reverts_bad_release() -> Result<()> {
     let preview = shell(&fixture, "ann", set, 3).await?;
     assert!(["office-hours", "review", "errors"].iter().all(|name| preview.contains(name)));
 
-    let held = shell(&fixture, "ci", push, 3).await?;
+    let output = shell(&fixture, "ci", push, 3).await?;
     let approve = approve.replace("r57", &format!("r{}", fixture.history_at(0).await?[0].id));
-    assert!(held.contains(approve.lines().next().context("missing command")?));
+    assert!(output.contains(approve.lines().next().context("missing command")?));
     shell(&fixture, "bob", &approve, 0).await?;
     assert_eq!(load.snapshot().failed, 0);
 
-    bad_release_is_rolled_back_after_its_canary(&fixture).await
+    assert_bad_canary_rolls_back(&fixture).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn canary_alarm_reverts_errors_and_waits_for_traffic() -> Result<()> {
-    let (fixture, prometheus, load) = serving().await?;
+    let (fixture, prometheus, load) = start_fleet().await?;
     fixture.set_policy(&(adapt(&fixture, code_block(ALARMS, "Prometheus")?) + "lasting = '4s'")).await?;
-    bad_release_is_rolled_back_after_its_canary(&fixture).await?;
+    assert_bad_canary_rolls_back(&fixture).await?;
 
     load.stop().await;
     prometheus.wait_for("sum(rate(http_requests_total[5s])) == 0").await?;

@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 use demo::releases::Recipe;
-use tests::{AgentCommand, TestFleet, alarm_is_unknown, enable_metrics, push_with_policy};
+use tests::{AgentCommand, TestFleet, enable_metrics, push_with_policy, wait_for_unknown_alarm};
 
 use super::server::Prometheus;
 
@@ -18,11 +18,11 @@ async fn invalid_query_results_are_unknown_with_reasons() -> Result<()> {
             .replace("[alarms]", &format!("[alarms]\nallow = ['{url}']"))?;
     }
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     fixture.serve(&Recipe::good("release-1")).await?;
     let _prometheus = Prometheus::start(&fixture, &targets).await?;
 
-    // All use `$changed`, so an unknown reading holds only after the canary.
+    // Every query uses `$changed`, so an unknown result blocks the rollout only after the canary has been updated.
     let mut cases = vec![
         (r#"up{instance=~"$changed"} > 1"#, "has no result"),
         (r#"up{instance=~"$unchanged", instance!~`$changed`}"#, "has 2 results"),
@@ -31,13 +31,13 @@ async fn invalid_query_results_are_unknown_with_reasons() -> Result<()> {
         (r#"up{instance=~"$changed"}[1m]"#, "returns a range"),
         (r#"sum(up{instance=~"$changed"}"#, "is invalid"),
     ];
-    // The guide's queries are valid, and not quiet without data.
+    // The guide's queries must be valid, and without data they must report an unknown result instead of passing.
     cases.extend(GUIDE.split("'''").skip(1).step_by(2).map(|query| (query, "has no result")));
     let alarms = cases.iter().enumerate().map(|(number, (query, _))| {
         format!("[[alarm]]\nname = 'query{number}'\nprometheus = '{url}'\nquery = '''{query}'''\n")
     });
     push_with_policy(&fixture, "release-2", &alarms.collect::<String>()).await?;
-    alarm_is_unknown(&fixture, "query0").await?;
+    wait_for_unknown_alarm(&fixture, "query0").await?;
     for (number, (query, cause)) in cases.into_iter().enumerate() {
         let name = format!("query{number}");
         let is_shown = |status: &api::v1::StatusResponse| {

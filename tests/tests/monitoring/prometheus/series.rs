@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::Result;
-use demo::releases::{Bad, Recipe};
+use demo::releases::{Defect, Recipe};
 use model::fleet::SUPPORTED_LEVEL;
 use tests::{AgentCommand, TestFleet, enable_metrics, policy, run_ok, scrape, wait_for_output};
 
@@ -21,7 +21,7 @@ const MANIFEST: &str = "version = 1\n[schema]\ngeneration = 2\ntolerates = 1\n\
     [service.web]\nenvironment = { MODE = 'test' }\n[job.mail]\ncommand = ['true']\nschedule = '0 0 29 2 *'\n";
 
 /// Queries that must each return a series for [`busy_fleet`].
-const FACTS: [&str; 19] = [
+const EXPECTED_SERIES: [&str; 19] = [
     "time() - deployinator_job_last_success_timestamp_seconds{job_name='mail'} < 600",
     "deployinator_frozen == 1 and deployinator_frozen_seconds > 0 < 600",
     "deployinator_gate_state{service='web', gate='review', state='closed'}",
@@ -61,7 +61,7 @@ async fn busy_fleet() -> Result<(TestFleet, Vec<SocketAddr>)> {
     }
     let targets = enable_metrics(&fixture)?;
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     wait_for_output(&fixture, "cluster show", &format!("level {SUPPORTED_LEVEL}")).await?;
 
     let release = |recipe: &Recipe| {
@@ -72,9 +72,9 @@ async fn busy_fleet() -> Result<(TestFleet, Vec<SocketAddr>)> {
         anyhow::Ok(root)
     };
     let first = fixture.push(&release(&Recipe::good("release-1"))?, policy()).await?;
-    assert_eq!(fixture.watch(&first).ended().await?.exit_code, 0);
+    assert_eq!(fixture.watch(&first).wait_for_end().await?.exit_code, 0);
     run_ok(&fixture, &[0], "run --job mail").await?;
-    let unhealthy = release(&Recipe { bad: Some(Bad::Health), ..Recipe::good("release-2") })?;
+    let unhealthy = release(&Recipe { bad: Some(Defect::Health), ..Recipe::good("release-2") })?;
     fixture
         .set_policy("deadlines.healthy = '10m'\n[[gate]]\nname = 'review'\nat = 'done'\napprovals = 1")
         .await?;
@@ -93,7 +93,7 @@ fn metric_names(text: &str) -> BTreeSet<&str> {
 async fn exported_metrics_match_docs_and_dashboard() -> Result<()> {
     let (mut fixture, targets) = busy_fleet().await?;
     let prometheus = Prometheus::start(&fixture, &targets).await?;
-    for query in FACTS.map(str::to_owned).into_iter().chain(dashboard::queries()?) {
+    for query in EXPECTED_SERIES.map(str::to_owned).into_iter().chain(dashboard::queries()?) {
         prometheus.wait_for(&query).await?;
     }
 

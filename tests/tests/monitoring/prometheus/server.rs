@@ -14,8 +14,8 @@ use tests::{TestFleet, http, poll_until};
 
 use super::{GUIDE, RULES};
 
-const INSTALL: &str = "`cargo verify --only monitoring` installs Prometheus";
-/// Replaces the rules' two minutes for a change of leader.
+const INSTALL_HINT: &str = "`cargo verify --only monitoring` installs Prometheus";
+/// A shorter replacement for the `[2m]` range that the alert rules use to keep firing through a leader election.
 pub(super) const ELECTION_WINDOW: &str = "[20s]";
 
 pub(super) struct Prometheus {
@@ -37,7 +37,7 @@ impl Prometheus {
     }
 
     /// Starts a server that scrapes the service instead of the agents.
-    pub(super) async fn of_service(fixture: &TestFleet) -> Result<Self> {
+    pub(super) async fn start_for_service(fixture: &TestFleet) -> Result<Self> {
         let dir = fixture.dir().join("prometheus");
         fs::create_dir(&dir)?;
         let targets: Vec<_> =
@@ -46,7 +46,7 @@ impl Prometheus {
         Self::run(fixture, &dir, &json!({ "scrape_configs": [job] }).to_string(), targets.len()).await
     }
 
-    /// Each fixture has its own loopback addresses.
+    /// The server's listen address. The port can be fixed, because each fixture has its own loopback addresses.
     pub(super) fn address(fixture: &TestFleet) -> SocketAddr {
         SocketAddr::new(fixture.fleet.agents[0].address.ip(), 7190)
     }
@@ -58,7 +58,7 @@ impl Prometheus {
         command.args(["--config.file=prometheus.yml", "--storage.tsdb.path=data"]);
         command.arg(format!("--web.listen-address={address}"));
         command.current_dir(dir).stdin(Stdio::null()).stderr(File::create(dir.join("log"))?);
-        let server = Self { address, process: command.spawn().context(INSTALL)? };
+        let server = Self { address, process: command.spawn().context(INSTALL_HINT)? };
         let scraped = server.wait_for(&format!("sum(up) == {targets}")).await;
         scraped.with_context(|| fs::read_to_string(dir.join("log")).unwrap_or_default())?;
         Ok(server)
@@ -94,7 +94,7 @@ impl Drop for Prometheus {
 fn configuration(targets: &[SocketAddr]) -> Result<String> {
     let (_, example) = GUIDE.split_once("```yaml\n").context("the guide has no configuration")?;
     let (example, _) = example.split_once("- targets:").context("the guide has no targets")?;
-    // The interval also limits a scrape, which takes 2 s on a leader without a majority.
+    // The scrape interval is also the scrape's timeout. It must exceed the 2 s that a leader without a majority takes.
     let example = example.replace("/usr/share/deployinator/monitoring/", "").replace("15s", "3s");
     Ok(format!(
         "global:\n  evaluation_interval: 500ms\n{example}- targets: {}\n",
@@ -106,7 +106,7 @@ fn configuration(targets: &[SocketAddr]) -> Result<String> {
 pub(super) fn promtool(arguments: &[&str], input: impl Into<Stdio>) -> Result<()> {
     let mut command = Command::new("promtool");
     command.args(arguments).current_dir(env!("CARGO_MANIFEST_DIR")).stdin(input);
-    let output = command.output().context(INSTALL)?;
+    let output = command.output().context(INSTALL_HINT)?;
     let text = [output.stdout, output.stderr].concat();
     ensure!(output.status.success(), "promtool {arguments:?}: {}", String::from_utf8_lossy(&text));
     Ok(())

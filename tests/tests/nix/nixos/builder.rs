@@ -1,4 +1,4 @@
-//! The module for builders, and the system that Terraform makes with it.
+//! The NixOS module for CI build machines, and the system that Terraform configures with it.
 
 use std::fs;
 
@@ -6,11 +6,11 @@ use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
 use super::{NixosFixture, ROOT, stdout_of};
-use crate::test_nix::{Recipe, hash, text};
+use crate::test_nix::{Recipe, hash, path_str};
 
 const RUNNER: &str = "services.github-runners.deployinator";
 
-fn builder(fixture: &NixosFixture, more: &str) -> String {
+fn builder(fixture: &NixosFixture, extra: &str) -> String {
     format!(
         r#"{{
           imports = [ {ROOT}/nixos/builder.nix ];
@@ -18,7 +18,7 @@ fn builder(fixture: &NixosFixture, more: &str) -> String {
             enable = true; organisation = "acme"; tokenSecret = "/ci/token"; signingKeySecret = "/ci/key";
             cache = "{}"; channel = "s3://releases/web";
           }};
-          {more}
+          {extra}
         }}"#,
         fixture.nix.cache()
     )
@@ -29,9 +29,9 @@ fn builder_signs_uploads_and_updates_the_channel() -> Result<()> {
     let fixture = NixosFixture::new()?;
     let nix = &fixture.nix;
     let module = builder(&fixture, "");
-    let runner = fixture.evaluated(&module, "services.github-runners.deployinator")?;
+    let runner = fixture.eval(&module, "services.github-runners.deployinator")?;
     assert_eq!(runner["url"], "https://github.com/acme");
-    let secrets = fixture.evaluated(&module, "systemd.services.deployinator-builder-secrets")?;
+    let secrets = fixture.eval(&module, "systemd.services.deployinator-builder-secrets")?;
     assert_eq!(secrets["requiredBy"], json!(["github-runner-deployinator.service"]));
 
     // A fake AWS CLI, which prints a secret or records its arguments and input.
@@ -47,12 +47,12 @@ fn builder_signs_uploads_and_updates_the_channel() -> Result<()> {
     let script = secrets["script"]
         .as_str()
         .context("missing script")?
-        .replace("/run/deployinator-builder", text(&run));
+        .replace("/run/deployinator-builder", path_str(&run));
     stdout_of(std::process::Command::new("bash").args(["-euc", &script]).env("PATH", &path).output()?)?;
     assert_eq!(fs::read_to_string(run.join("token"))?, "secret of /ci/token");
     assert_eq!(fs::read_to_string(run.join("signing-key"))?, "secret of /ci/key");
 
-    let publish = fixture.built(&module, "services.github-runners.deployinator.extraPackages")?;
+    let publish = fixture.build(&module, "services.github-runners.deployinator.extraPackages")?;
     let release = nix.build(&Recipe { serve: "exit".into(), ..Recipe::default() });
     let link = nix.path("result");
     std::os::unix::fs::symlink(&release, &link)?;
@@ -61,16 +61,16 @@ fn builder_signs_uploads_and_updates_the_channel() -> Result<()> {
         command.env("PATH", &path).env("SIGNING_KEY", nix.path("cache-1.sec")).env("GITHUB_SHA", "1a2b");
         command.env_remove("GITHUB_RUN_ID").env_remove("GITHUB_ACTOR").args(arguments).output()
     };
-    let link = text(&link);
+    let link = path_str(&link);
     stdout_of(publish(&[link])?)?;
     let narinfo = fs::read_to_string(nix.path("cache").join(format!("{}.narinfo", hash(&release))))?;
     ensure!(narinfo.contains("\nSig: cache-1:") && narinfo.contains("\nCompression: zstd"), "{narinfo}");
-    let named = format!("{{\"path\":\"{release}\",\"git_rev\":\"1a2b\"}}\n");
-    assert_eq!(fs::read_to_string(&sent)?, format!("s3 cp - s3://releases/web\n{named}"));
+    let channel_entry = format!("{{\"path\":\"{release}\",\"git_rev\":\"1a2b\"}}\n");
+    assert_eq!(fs::read_to_string(&sent)?, format!("s3 cp - s3://releases/web\n{channel_entry}"));
 
-    // In the form of Terraform's output, which names the region.
+    // Terraform outputs the channel URL with a `region` parameter, so the script must accept that form.
     stdout_of(publish(&["--channel", "s3://releases/jobs?region=eu-west-1", link])?)?;
-    assert_eq!(fs::read_to_string(&sent)?, format!("s3 cp - s3://releases/jobs\n{named}"));
+    assert_eq!(fs::read_to_string(&sent)?, format!("s3 cp - s3://releases/jobs\n{channel_entry}"));
 
     fs::remove_file(&sent)?;
     let other = nix.build(&Recipe { serve: "exit 0".into(), ..Recipe::default() });
@@ -91,7 +91,7 @@ fn builder_signs_uploads_and_updates_the_channel() -> Result<()> {
 fn runner_uses_host_name_and_builds_flakes_on_disk() -> Result<()> {
     let fixture = NixosFixture::new()?;
     let module = builder(&fixture, "");
-    // Building it also runs ShellCheck on its scripts.
+    // Building the system also runs ShellCheck on the module's scripts.
     let system = fixture.system(&module)?;
     let unit = fs::read_to_string(format!("{system}/etc/systemd/system/github-runner-deployinator.service"))?;
     for expected in [
@@ -102,15 +102,13 @@ fn runner_uses_host_name_and_builds_flakes_on_disk() -> Result<()> {
     ] {
         assert!(unit.contains(expected), "{expected} is not in {unit}");
     }
-    assert_eq!(
-        fixture.evaluated(&module, "users.users.github-runner-deployinator.isSystemUser")?,
-        json!(true)
-    );
-    let options = fixture.evaluated(&module, "nix.extraOptions")?;
+    assert_eq!(fixture.eval(&module, "users.users.github-runner-deployinator.isSystemUser")?, json!(true));
+    let options = fixture.eval(&module, "nix.extraOptions")?;
     assert_eq!(options, "extra-experimental-features = nix-command flakes");
 
-    let own = builder(&fixture, &format!(r#"{RUNNER} = {{ name = "a"; user = "b"; workDir = "/c"; }};"#));
-    let runner = fixture.evaluated(&own, RUNNER)?;
+    let overridden =
+        builder(&fixture, &format!(r#"{RUNNER} = {{ name = "a"; user = "b"; workDir = "/c"; }};"#));
+    let runner = fixture.eval(&overridden, RUNNER)?;
     assert_eq!([&runner["name"], &runner["user"], &runner["workDir"]], ["a", "b", "/c"]);
     Ok(())
 }
@@ -122,7 +120,7 @@ fn terraform_builder_has_auto_upgrade_name_and_label() -> Result<()> {
     let (_, rest) =
         template.split_once("cat > configuration.nix <<'END_OF_FILE'\n").context("missing file")?;
     let (module, _) = rest.split_once("END_OF_FILE").context("missing end of the file")?;
-    // Each variable stands for its own name.
+    // Render the Terraform template, replacing each variable with its own name.
     let module = module
         .replace("%{ if cli_source != null ~}", "")
         .replace("%{ endif ~}", "")
@@ -131,13 +129,13 @@ fn terraform_builder_has_auto_upgrade_name_and_label() -> Result<()> {
         .replace("}\"", "\"")
         .replace("./image.nix", "")
         .replace("./deployinator/", &format!("{ROOT}/nixos/"));
-    assert_eq!(fixture.evaluated(&module, "system.autoUpgrade.enable")?, json!(true));
-    let runner = fixture.evaluated(&module, RUNNER)?;
+    assert_eq!(fixture.eval(&module, "system.autoUpgrade.enable")?, json!(true));
+    let runner = fixture.eval(&module, RUNNER)?;
     assert_eq!((&runner["name"], &runner["extraLabels"]), (&json!("runner_name"), &json!(["label"])));
     assert_eq!(runner["extraEnvironment"], json!({ "AWS_REGION": "region" }));
     assert_eq!(
         runner["extraPackages"][1],
-        text(&fixture.nix.path("programs")),
+        path_str(&fixture.nix.path("programs")),
         "the CLI should be on the PATH"
     );
     Ok(())

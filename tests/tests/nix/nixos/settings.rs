@@ -1,12 +1,12 @@
-//! Settings that the module refuses or completes.
+//! Settings that the NixOS module refuses, and the defaults that it fills in.
 
 use std::fs;
 
 use anyhow::Result;
 use serde_json::json;
 
-use super::{FILE, LISTEN, NixosFixture, STORE, WEB, host};
-use crate::test_nix::text;
+use super::{CONFIG_ATTR, LISTEN, NixosFixture, STORE, WEB, host};
+use crate::test_nix::path_str;
 
 #[test]
 fn secret_paths_are_refused_and_stay_out_of_the_store() -> Result<()> {
@@ -26,13 +26,13 @@ fn secret_paths_are_refused_and_stay_out_of_the_store() -> Result<()> {
         ("notify.team.url_file", "notify.team.url_file = @;"),
         ("notify.team.secret_file", "notify.team.secret_file = @;"),
     ] {
-        fixture.assert_refused(&module(setting, text(&secret)), &[key, "in quotes"])?;
-        // A store path in quotes is the user's own choice.
-        fixture.evaluated(&module(setting, "\"/nix/store/00000000000000000000000000000000-a\""), FILE)?;
+        fixture.assert_refused(&module(setting, path_str(&secret)), &[key, "in quotes"])?;
+        // A quoted store path is accepted, because the user has put that file in the store deliberately.
+        fixture.eval(&module(setting, "\"/nix/store/00000000000000000000000000000000-a\""), CONFIG_ATTR)?;
     }
     for entry in fs::read_dir(fixture.nix.store_dir())? {
         let path = entry?.path();
-        assert!(!text(&path).ends_with("-private"), "{} is in the store", path.display());
+        assert!(!path_str(&path).ends_with("-private"), "{} is in the store", path.display());
     }
     Ok(())
 }
@@ -40,8 +40,8 @@ fn secret_paths_are_refused_and_stay_out_of_the_store() -> Result<()> {
 #[test]
 fn aws_settings_need_a_package_with_aws() -> Result<()> {
     let fixture = NixosFixture::new()?;
-    let with = |more: &str| host(&[LISTEN, STORE, WEB, more].concat(), "");
-    let on_ec2 = with("people.ann.role = \"admin\";");
+    let with_settings = |more: &str| host(&[LISTEN, STORE, WEB, more].concat(), "");
+    let on_ec2 = with_settings("people.ann.role = \"admin\";");
     let on_ec2 = format!(
         r#"{{ lib, ... }}: {{
           imports = [ {on_ec2} ];
@@ -50,8 +50,8 @@ fn aws_settings_need_a_package_with_aws() -> Result<()> {
     );
     for module in [
         on_ec2,
-        with("service.web.channel.url = \"s3://releases/web/stable\";"),
-        with("service.web.secrets.TOKEN = \"ssm:/web/token\";"),
+        with_settings("service.web.channel.url = \"s3://releases/web/stable\";"),
+        with_settings("service.web.secrets.TOKEN = \"ssm:/web/token\";"),
     ] {
         fixture.assert_refused(&module, &["AWS", "10-nixos.toml.drv"])?;
     }
@@ -65,7 +65,7 @@ fn mk_default_overrides_a_services_path() -> Result<()> {
         &[LISTEN, STORE, WEB, "service.web.environment.PATH = lib.mkDefault \"/opt/bin\";"].concat(),
         "",
     );
-    let written = fs::read_to_string(fixture.built(&format!("{{ lib, ... }}: {module}"), FILE)?)?;
+    let written = fs::read_to_string(fixture.build(&format!("{{ lib, ... }}: {module}"), CONFIG_ATTR)?)?;
     assert!(written.contains(r#""PATH" = "/opt/bin""#), "{written}");
     Ok(())
 }
@@ -74,17 +74,17 @@ fn mk_default_overrides_a_services_path() -> Result<()> {
 fn metrics_and_their_firewall_port_are_opt_in() -> Result<()> {
     let fixture = NixosFixture::new()?;
     let module = |settings: &str, extra| host(&[LISTEN, STORE, WEB, settings].concat(), extra);
-    let on = "metrics.listen = \"[::]:7101\";";
+    let metrics_enabled = "metrics.listen = \"[::]:7101\";";
     let open = "services.deployinator.openMetricsFirewall = true;";
     for (settings, extra, ports) in [
         ("", "", json!([])),
-        (on, "services.deployinator.openFirewall = true;", json!([7100])),
-        (on, open, json!([7101])),
+        (metrics_enabled, "services.deployinator.openFirewall = true;", json!([7100])),
+        (metrics_enabled, open, json!([7101])),
     ] {
         let module = module(settings, extra);
-        assert_eq!(fixture.evaluated(&module, "networking.firewall.allowedTCPPorts")?, ports);
-        let written = fs::read_to_string(fixture.built(&module, FILE)?)?;
-        assert_eq!(written.contains("metrics"), settings == on, "{written}");
+        assert_eq!(fixture.eval(&module, "networking.firewall.allowedTCPPorts")?, ports);
+        let written = fs::read_to_string(fixture.build(&module, CONFIG_ATTR)?)?;
+        assert_eq!(written.contains("metrics"), settings == metrics_enabled, "{written}");
     }
     fixture.assert_refused(&module("", open), &["metrics port", "settings.metrics.listen"])
 }
@@ -94,17 +94,17 @@ const AS_DEPLOY: &str = "systemd.services.deployinatord.serviceConfig.User = \"d
 #[test]
 fn agent_that_is_not_root_gets_its_state_directory() -> Result<()> {
     let fixture = NixosFixture::new()?;
-    let own = format!(
+    let explicit_state_dir = format!(
         "{AS_DEPLOY} systemd.services.deployinatord.serviceConfig.StateDirectory = \"deployinator\";"
     );
     for (settings, extra, expected) in [
         ("", "", json!([])),
         ("", AS_DEPLOY, json!(["d \"/var/lib/deployinator\" 0711 deploy"])),
         ("agent.state_dir = \"/srv/agent\";", AS_DEPLOY, json!(["d \"/srv/agent\" 0711 deploy"])),
-        ("", &own, json!([])),
+        ("", &explicit_state_dir, json!([])),
     ] {
         let module = host(&[LISTEN, STORE, WEB, settings].concat(), extra);
-        assert_eq!(fixture.evaluated(&module, "systemd.tmpfiles.rules")?, expected, "{module}");
+        assert_eq!(fixture.eval(&module, "systemd.tmpfiles.rules")?, expected, "{module}");
     }
     Ok(())
 }
@@ -123,9 +123,9 @@ fn agent_that_nix_trusts_by_its_group_may_choose_caches() -> Result<()> {
         "users.groups.ops.members = [ \"deploy\" ];",
         "systemd.services.deployinatord.serviceConfig.Group = \"ops\";",
     ] {
-        fixture.evaluated(&module("@ops", member), FILE)?;
+        fixture.eval(&module("@ops", member), CONFIG_ATTR)?;
         fixture.assert_refused(&module("@wheel", member), &["Add deploy to nix.settings.trusted-users"])?;
     }
-    fixture.evaluated(&module("*", ""), FILE)?;
+    fixture.eval(&module("*", ""), CONFIG_ATTR)?;
     Ok(())
 }

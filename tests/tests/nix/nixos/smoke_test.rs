@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::{NixosFixture, ROOT};
 
-/// `i-3` has the example's tag only while the file `tagged` exists.
+/// A fake AWS CLI with three instances. Instance `i-3` has the example's tag only while the file `tagged` exists.
 const AWS: &str = r#"case $* in
 *describe-instances*deployinator:example*) echo i-1; echo i-2; [ ! -e tagged ] || echo i-3 ;;
 *describe-instances*) printf 'i-%s\n' 1 2 3 ;;
@@ -35,7 +35,7 @@ fn smoke_test_checks_the_fleet_and_its_deadline() -> Result<()> {
     let outputs = ["url", "cluster", "agents", "tls", "region"]
         .map(|name| (name.to_owned(), json!({ "value": "shop" })));
     fs::write(file("outputs.json"), Value::Object(outputs.into_iter().collect()).to_string())?;
-    let expect = |status: Value, options: &[&str], code: i32, expected: &str| -> Result<()> {
+    let assert_exit = |status: Value, options: &[&str], code: i32, expected: &str| -> Result<()> {
         fs::write(file("status.json"), status.to_string())?;
         let output = Command::new(format!("{ROOT}/terraform/examples/nixos/smoke-test.sh"))
             .args(["--outputs", "outputs.json", "--good", "good", "--bad", "bad"])
@@ -50,16 +50,21 @@ fn smoke_test_checks_the_fleet_and_its_deadline() -> Result<()> {
     let services = ["web", "worker"];
     let hosts = ["i-1", "i-2", "i-3"];
 
-    expect(status(&services, &hosts), &[], 64, "pass --yes")?;
-    expect(status(&services, &hosts), &["--yes"], 5, "i-3: no tag deployinator:example")?;
+    assert_exit(status(&services, &hosts), &[], 64, "pass --yes")?;
+    assert_exit(status(&services, &hosts), &["--yes"], 5, "i-3: no tag deployinator:example")?;
     fs::write(file("tagged"), "")?;
-    expect(status(&["api", "web", "worker"], &hosts), &["--yes"], 5, "other hosts or services")?;
-    expect(status(&services, &["i-1", "i-2", "i-9"]), &["--yes"], 5, "other hosts or services")?;
+    assert_exit(status(&["api", "web", "worker"], &hosts), &["--yes"], 5, "other hosts or services")?;
+    assert_exit(status(&services, &["i-1", "i-2", "i-9"]), &["--yes"], 5, "other hosts or services")?;
     let console = "i-3 is not in the fleet's status; its console says:\n    deployinator: failed: inventory";
-    expect(status(&services, &hosts[..2]), &["--yes"], 1, console)?;
+    assert_exit(status(&services, &hosts[..2]), &["--yes"], 1, console)?;
     assert!(!file("changes").exists());
 
-    expect(status(&services, &hosts), &["--yes", "--deadline", "10"], 75, "the deadline of 10 s has passed")?;
+    assert_exit(
+        status(&services, &hosts),
+        &["--yes", "--deadline", "10"],
+        75,
+        "the deadline of 10 s has passed",
+    )?;
     assert_eq!(
         fs::read_to_string(file("changes"))?.lines().count(),
         1,

@@ -7,7 +7,7 @@ use tests::userdata;
 
 use super::{LISTEN, NixosFixture, STORE, WEB, host, stdout_of};
 
-/// Records the calls that change something. A reboot kills its caller.
+/// A fake `systemctl` that appends state-changing calls to the file `calls`. `reboot` also kills its caller.
 const SYSTEMCTL: &str = r#"case $1 in
 is-active) exit 0 ;;
 is-failed) exec test -e "$DESTDIR/failed" ;;
@@ -56,12 +56,12 @@ impl Host {
         switched.status.code().context("missing exit code")
     }
 
-    /// Makes this the running system, and runs the userdata as amazon-init does at each boot.
+    /// Makes `system` the running system, and runs the EC2 user data script as amazon-init does at each boot.
     fn boot(&self, system: &str) -> Result<String> {
         let current = self.root.join("run/current-system");
         let _ = fs::remove_file(&current);
         symlink(system, current)?;
-        // The fake `nix-env` always puts `wanted` in the profile.
+        // The fake `nix-env` always points the system profile at the symlink `wanted`, which each test creates.
         let wanted = fs::read_link(self.root.join("wanted"))?.display().to_string();
         let variables =
             [("config", ""), ("system", "/nix/store/a"), ("substituters", ""), ("trusted_public_keys", "")];
@@ -71,14 +71,14 @@ impl Host {
         stdout_of(self.command("bash").args(["-c", &script]).output()?)
     }
 
-    /// The calls of `systemctl` since the last time.
-    fn calls(&self) -> String {
+    /// Returns and clears the recorded `systemctl` calls.
+    fn take_calls(&self) -> String {
         let calls = fs::read_to_string(self.root.join("calls")).unwrap_or_default();
         let _ = fs::remove_file(self.root.join("calls"));
         calls
     }
 
-    /// A system without the module, as NixOS' image is.
+    /// Builds a stand-in for the stock NixOS machine image: a system without the Deployinator module.
     fn image(&self, module: &str) -> Result<String> {
         let built = self.fixture.system(module)?;
         let image = self.root.join("image");
@@ -92,8 +92,8 @@ impl Host {
 fn switch_restarts_the_agent_but_not_the_services() -> Result<()> {
     let host = Host::new()?;
     let first = host.system("", "")?;
-    let holder = "systemd.services.deployinator-services.serviceConfig.Nice = 1;";
-    let changed = host.system("agent.log = \"debug\";", holder)?;
+    let services_unit_change = "systemd.services.deployinator-services.serviceConfig.Nice = 1;";
+    let changed = host.system("agent.log = \"debug\";", services_unit_change)?;
     for (system, expected) in [
         (&first, "daemon-reload\nstart multi-user.target\n"),
         (&first, "daemon-reload\nstart multi-user.target\n"),
@@ -103,7 +103,7 @@ fn switch_restarts_the_agent_but_not_the_services() -> Result<()> {
             "stop deployinatord.service\ndaemon-reload\nstart multi-user.target\n",
         ),
     ] {
-        assert_eq!((host.switch(system)?, host.calls().as_str()), (0, expected));
+        assert_eq!((host.switch(system)?, host.take_calls().as_str()), (0, expected));
     }
     fs::write(host.root.join("failed"), "")?;
     assert_eq!(host.switch(&first)?, 4);
@@ -140,7 +140,7 @@ fn first_boot_survives_a_failed_unit() -> Result<()> {
     let journal = host.boot(&host.image("{ }")?)?;
     assert!(journal.ends_with("this host is set up\n"), "{journal}");
     assert_eq!(fs::read_to_string(host.root.join("dev/console"))?, journal);
-    assert!(host.calls().ends_with("restart deployinatord\n"));
+    assert!(host.take_calls().ends_with("restart deployinatord\n"));
     Ok(())
 }
 
@@ -151,9 +151,9 @@ fn first_boot_reboots_if_switching_is_inhibited() -> Result<()> {
     symlink(&system, host.root.join("wanted"))?;
     host.fixture.fake("sleep", "")?;
     host.boot(&host.image("{ system.switch.inhibitors.dbus = \"daemon\"; }")?)?;
-    assert_eq!(host.calls(), "reboot\n");
+    assert_eq!(host.take_calls(), "reboot\n");
     host.boot(&system)?;
-    assert_eq!(host.calls(), "restart deployinatord\n");
+    assert_eq!(host.take_calls(), "restart deployinatord\n");
     Ok(())
 }
 
@@ -164,14 +164,14 @@ fn booting_the_image_again_restores_the_system() -> Result<()> {
     let image = host.image("{ }")?;
     symlink(&system, host.root.join("wanted"))?;
     host.boot(&image)?;
-    let first = host.calls();
+    let first = host.take_calls();
     let config = host.root.join("etc/deployinator/20-fleet.toml");
     fs::write(&config, "# edited")?;
 
     assert!(host.boot(&system)?.ends_with("this host is set up already\n"));
-    assert_eq!(host.calls(), "");
+    assert_eq!(host.take_calls(), "");
     host.boot(&image)?;
-    assert_eq!(host.calls(), first);
+    assert_eq!(host.take_calls(), first);
     assert_eq!(fs::read_to_string(&config)?, "# edited");
 
     // An administrator has installed a system without the module.

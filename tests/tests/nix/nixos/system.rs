@@ -1,13 +1,13 @@
-//! The module with `settings.system`.
+//! The NixOS module with `settings.system`, which enables releases of the whole operating system.
 
 use std::{fs, path::Path, process::Command};
 
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
-use super::{FILE, LISTEN, NixosFixture, ROOT, STORE, WEB, host};
+use super::{CONFIG_ATTR, LISTEN, NixosFixture, ROOT, STORE, WEB, host};
 
-/// A host without services.
+/// The module of a host without services. `keys` goes into `settings.system`, and `extra` at the top level.
 pub(super) fn system_host(keys: &str, extra: &str) -> String {
     host(&format!("{LISTEN} {STORE} system = {{ {keys} }};"), extra)
 }
@@ -32,7 +32,7 @@ fn system_has_its_manifest_and_resumes_the_guard() -> Result<()> {
 
     let settings = format!("{LISTEN} {STORE} system = {{ }}; agent.state_dir = \"/srv/state\";");
     let module = host(&settings, "");
-    assert_eq!(fixture.evaluated(&module, "boot.kernelParams")?, json!(["panic=1", "boot.panic_on_fail"]));
+    assert_eq!(fixture.eval(&module, "boot.kernelParams")?, json!(["panic=1", "boot.panic_on_fail"]));
     let units = format!("{}/etc/systemd/system", fixture.system(&module)?);
     let unit = fs::read_to_string(format!("{units}/sysinit.target.wants/deployinator-guard-resume.service"))?;
     for expected in [
@@ -47,7 +47,7 @@ fn system_has_its_manifest_and_resumes_the_guard() -> Result<()> {
 
     let plain = host(&[LISTEN, STORE, WEB].concat(), "system.autoUpgrade.enable = true;");
     assert!(!Path::new(&fixture.system(&plain)?).join("deployinator.json").exists());
-    assert_eq!(fixture.evaluated(&plain, "boot.kernelParams")?, json!([]));
+    assert_eq!(fixture.eval(&plain, "boot.kernelParams")?, json!([]));
     Ok(())
 }
 
@@ -81,12 +81,12 @@ fn default_logins_are_the_administrators_plain_keys() -> Result<()> {
         ("ssh = [ ];", "listenAddresses = [ { port = 23; } ];", "", "", 23),
     ] {
         let extra = format!("{users} {more} services.openssh = {{ enable = true; {sshd} }};");
-        let written = fs::read_to_string(fixture.built(&system_host(keys, &extra), FILE)?)?;
+        let written = fs::read_to_string(fixture.build(&system_host(keys, &extra), CONFIG_ATTR)?)?;
         let login = |user| format!(r#"{{ "key" = "ssh-rsa AAAA{user}", "user" = "{user}" }}"#);
         let logins = logins.split_whitespace().map(login).collect::<Vec<_>>().join(", ");
         assert!(written.contains(&format!(r#""ssh" = [{logins}], "ssh_port" = {port} "#)), "{written}");
     }
-    let without_sshd = fs::read_to_string(fixture.built(&system_host("", users), FILE)?)?;
+    let without_sshd = fs::read_to_string(fixture.build(&system_host("", users), CONFIG_ATTR)?)?;
     assert!(without_sshd.contains(r#""system" = { "kind" = "nixos" }"#), "{without_sshd}");
     Ok(())
 }

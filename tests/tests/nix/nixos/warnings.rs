@@ -9,9 +9,9 @@ use super::{
     LISTEN, NixosFixture, STORE, WEB, host,
     system::{manifest, system_host},
 };
-use crate::test_nix::text;
+use crate::test_nix::path_str;
 
-/// Options in `boot`, and words of the one obstacle that they cause.
+/// Options in `boot` that prevent a trial boot of a new system. Each is paired with text that its warning must contain.
 const OBSTACLES: &[(&str, &str)] = &[
     (r#"loader.grub.default = "saved";"#, "would boot again; remove boot.loader.grub.default"),
     ("loader.grub.default = 2;", "may not be the old system; remove boot.loader.grub.default"),
@@ -32,15 +32,15 @@ const OBSTACLES: &[(&str, &str)] = &[
     ("loader.grub.enable = false;", "no boot loader"),
 ];
 
-/// Checks that the module gives exactly one warning, with these words.
+/// Checks that the module gives exactly one warning, and that it contains `expected`.
 fn assert_warns(fixture: &NixosFixture, module: &str, expected: &str) -> Result<()> {
-    let warnings: Vec<String> = serde_json::from_value(fixture.evaluated(module, "warnings")?)?;
+    let warnings: Vec<String> = serde_json::from_value(fixture.eval(module, "warnings")?)?;
     assert!(matches!(&warnings[..], [warning] if warning.contains(expected)), "{module}: {warnings:?}");
     Ok(())
 }
 
 fn assert_no_warning(fixture: &NixosFixture, module: &str) -> Result<()> {
-    assert_eq!(fixture.evaluated(module, "warnings")?, json!([]), "{module}");
+    assert_eq!(fixture.eval(module, "warnings")?, json!([]), "{module}");
     Ok(())
 }
 
@@ -123,7 +123,7 @@ fn interpolated_path_to_secrets_gets_a_warning() -> Result<()> {
         let setting = format!("service.web.environment_files = [ \"{file}\" ];");
         format!("{{ pkgs, ... }}: {}", host(&[LISTEN, STORE, WEB, &setting].concat(), ""))
     };
-    assert_warns(&fixture, &module(&format!("${{{}}}", text(&secret))), "service.web.environment_files")?;
-    assert_no_warning(&fixture, &module(text(&secret)))?;
+    assert_warns(&fixture, &module(&format!("${{{}}}", path_str(&secret))), "service.web.environment_files")?;
+    assert_no_warning(&fixture, &module(path_str(&secret)))?;
     assert_no_warning(&fixture, &module("${pkgs.jq}/public.env"))
 }

@@ -6,8 +6,8 @@ use model::Backoff;
 
 use super::Bucket;
 
-/// Parameter Store's default quota is 40 calls per second per account. At this rate, ten hosts that stage concurrently
-/// leave a quarter of the quota for other programs.
+/// Parameter Store's default quota is 40 calls per second per account. At this rate, ten hosts that read their secrets
+/// concurrently leave a quarter of the quota for other programs.
 pub const PARAMETERS_PER_SECOND: u32 = 3;
 /// Higher than the rate for Parameter Store, because Secrets Manager has a much larger quota.
 pub const SECRETS_PER_SECOND: u32 = 20;

@@ -13,7 +13,7 @@ use super::{
 use crate::{error::CallError, permissions::Action, rate_limit::Bucket};
 
 const RESPONSE_LIMIT_BYTES: usize = 512 * 1024;
-/// A response has one list for each type, named by its plural.
+/// A response has one list per alarm type. Its key is the plural of the type, such as `MetricAlarms`.
 const ALARM_TYPES: [&str; 3] = ["MetricAlarm", "CompositeAlarm", "LogAlarm"];
 
 /// Reads alarms. It has its own rate limit, so load balancer calls never wait for it.
@@ -54,12 +54,13 @@ impl Alarms {
 
     /// Asks for log alarms separately, so that an endpoint without that type still serves the other alarms.
     async fn find(&self, alarm: &AlarmArn) -> Result<Value, CallError> {
-        let (usual, log) = ALARM_TYPES.split_at(2);
-        let response = self.api.rate_limited(Action::DescribeAlarms, self.describe(alarm, usual)).await?;
+        let (standard_types, log_types) = ALARM_TYPES.split_at(2);
+        let response =
+            self.api.rate_limited(Action::DescribeAlarms, self.describe(alarm, standard_types)).await?;
         if entry(alarm, &response).is_some() {
             return Ok(response);
         }
-        self.api.rate_limited(Action::DescribeAlarms, self.describe(alarm, log)).await
+        self.api.rate_limited(Action::DescribeAlarms, self.describe(alarm, log_types)).await
     }
 
     async fn describe(&self, alarm: &AlarmArn, types: &[&str]) -> Result<Value, CallError> {

@@ -38,7 +38,7 @@ impl ResolveCachedIdentity for ResettableCache {
         components: &'a RuntimeComponents,
         config: &'a ConfigBag,
     ) -> IdentityFuture<'a> {
-        let now = self.0.read().unwrap_or_else(PoisonError::into_inner).clone();
-        IdentityFuture::new(async move { now.resolve_cached_identity(resolver, components, config).await })
+        let cache = self.0.read().unwrap_or_else(PoisonError::into_inner).clone();
+        IdentityFuture::new(async move { cache.resolve_cached_identity(resolver, components, config).await })
     }
 }

@@ -49,7 +49,7 @@ struct TargetRecord {
     /// The last observed registration parameters.
     registered: Option<TargetDescription>,
     /// When this agent deregistered the target. Cleared on registration.
-    left: Option<Instant>,
+    deregistered_at: Option<Instant>,
 }
 
 impl GroupState {
@@ -69,8 +69,8 @@ impl GroupState {
 
     /// Records a target's zone and QUIC server id. The group discards them on deregistration, but may require them to
     /// register the target again.
-    pub(super) fn save_parameters(&self, found: &TargetHealthDescription) {
-        let Some(target) = found.target() else { return };
+    pub(super) fn save_parameters(&self, health: &TargetHealthDescription) {
+        let Some(target) = health.target() else { return };
         // Only IP targets accept a zone.
         let is_address = target.id().is_some_and(|id| id.parse::<IpAddr>().is_ok());
         let zone = target.availability_zone().filter(|_| is_address);
@@ -87,24 +87,24 @@ impl GroupState {
 
     /// Adds the recorded zone and QUIC server id to the target, if there are any.
     pub(super) fn with_saved_parameters(&self, description: TargetDescription) -> TargetDescription {
-        let known = self.records().get(&key(&description)).and_then(|record| record.registered.clone());
-        known.unwrap_or(description)
+        let saved = self.records().get(&key(&description)).and_then(|record| record.registered.clone());
+        saved.unwrap_or(description)
     }
 
     pub(super) fn mark_registered(&self, description: &TargetDescription) {
         if let Some(record) = self.records().get_mut(&key(description)) {
-            record.left = None;
+            record.deregistered_at = None;
         }
     }
 
     pub(super) fn mark_deregistered(&self, description: &TargetDescription) {
-        self.records().entry(key(description)).or_default().left = Some(Instant::now());
+        self.records().entry(key(description)).or_default().deregistered_at = Some(Instant::now());
     }
 
     /// Whether this agent deregistered the target within the last `time`.
     pub(super) fn deregistered_within(&self, description: &TargetDescription, time: Duration) -> bool {
-        let left = self.records().get(&key(description)).and_then(|record| record.left);
-        left.is_some_and(|left| left.elapsed() < time)
+        let deregistered_at = self.records().get(&key(description)).and_then(|record| record.deregistered_at);
+        deregistered_at.is_some_and(|deregistered_at| deregistered_at.elapsed() < time)
     }
 }
 
@@ -113,14 +113,14 @@ fn key(target: &TargetDescription) -> (String, i32) {
 }
 
 /// Fails if the group's target type is unsupported.
-pub(super) fn kind_of(group: &Group, found: &TargetGroup) -> Result<Kind, Fault> {
-    let target_type = match found.target_type() {
+pub(super) fn kind_of(group: &Group, description: &TargetGroup) -> Result<Kind, Fault> {
+    let target_type = match description.target_type() {
         Some(TargetTypeEnum::Instance) => TargetType::Instance,
         Some(TargetTypeEnum::Ip) => TargetType::Ip,
         other => {
-            let of = other.map_or("nothing", |other| other.as_str());
+            let type_name = other.map_or("nothing", |other| other.as_str());
             let message =
-                format!("its targets are of type {of}; only the types instance and ip are supported");
+                format!("its targets are of type {type_name}; only the types instance and ip are supported");
             return Err(Fault::new(
                 FaultKind::Permanent,
                 format!("describe target group {}", group.name),
@@ -128,6 +128,7 @@ pub(super) fn kind_of(group: &Group, found: &TargetGroup) -> Result<Kind, Fault>
             ));
         }
     };
-    let is_network = found.protocol().is_some_and(|protocol| NLB_PROTOCOLS.contains(&protocol.as_str()));
+    let is_network =
+        description.protocol().is_some_and(|protocol| NLB_PROTOCOLS.contains(&protocol.as_str()));
     Ok(Kind { target_type, is_network })
 }

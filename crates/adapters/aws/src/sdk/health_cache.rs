@@ -55,22 +55,22 @@ impl Session {
 }
 
 impl HealthCache {
-    /// Returns the target's health and the age of that result. A cached result is used if it is no older than `age`.
+    /// Returns the target's health and the age of that result. A cached result is used if it is no older than `max_age`.
     /// `target` must have the port with which it is registered in the group.
     ///
     /// # Errors
     /// The health is unavailable, or the target does not fit the group's target type.
-    pub async fn of(
+    pub async fn get(
         &self,
         region: &str,
         group: &Group,
         target: &Target,
-        age: Duration,
+        max_age: Duration,
     ) -> Result<(TargetHealth, Duration), Fault> {
         let cache = self.group_cache(region, group);
         let wanted = target.clone();
         // Spawn the request, so that it continues for other waiters if this caller is cancelled.
-        let joined = tokio::spawn(async move { cache.of(&wanted, age).await }).await;
+        let joined = tokio::spawn(async move { cache.get(&wanted, max_age).await }).await;
         let attempted = || format!("ask target group {} about all its targets", group.name);
         joined.unwrap_or_else(|join_error| Err(Fault::new(FaultKind::Transient, attempted(), join_error)))
     }
@@ -87,11 +87,11 @@ impl HealthCache {
 }
 
 impl GroupCache {
-    async fn of(&self, target: &Target, age: Duration) -> Result<(TargetHealth, Duration), Fault> {
-        let member = &self.group.groups[0];
-        let attempted = || format!("ask target group {} about {}", member.group.name, target.host);
+    async fn get(&self, target: &Target, max_age: Duration) -> Result<(TargetHealth, Duration), Fault> {
+        let group_state = &self.group.groups[0];
+        let attempted = || format!("ask target group {} about {}", group_state.group.name, target.host);
         let mut last = self.last.lock().await;
-        let snapshot = match last.take().filter(|snapshot| snapshot.is_within(age)) {
+        let snapshot = match last.take().filter(|snapshot| snapshot.is_within(max_age)) {
             Some(snapshot) => last.insert(snapshot),
             None => {
                 let fetched_at = Instant::now();
@@ -105,7 +105,7 @@ impl GroupCache {
             Ok(health) => health,
             Err((kind, why)) => return Err(Fault::new(*kind, attempted(), why.clone())),
         };
-        let description = self.group.target_description(member, target).await?;
+        let description = self.group.target_description(group_state, target).await?;
         let key = (description.id.unwrap_or_default(), description.port.unwrap_or_default());
         // The response lists only registered targets.
         let target_health = health.get(&key).cloned().unwrap_or(Ok(TargetHealth::Absent));
@@ -115,28 +115,28 @@ impl GroupCache {
     }
 
     async fn fetch(&self) -> Result<HealthByTarget, Fault> {
-        let member = &self.group.groups[0];
-        let is_network = self.group.kind(member).await?.is_network;
-        let found = self.group.all(&member.group).await?;
-        let health = found.iter().filter_map(|found| {
-            let target = found.target()?;
+        let group_state = &self.group.groups[0];
+        let is_network = self.group.kind(group_state).await?.is_network;
+        let entries = self.group.list_targets(&group_state.group).await?;
+        let health = entries.iter().filter_map(|entry| {
+            let target = entry.target()?;
             let key = (target.id.clone()?, target.port?);
-            Some((key, health_of(found, is_network).target_health()))
+            Some((key, health_of(entry, is_network).target_health()))
         });
         Ok(health.collect())
     }
 }
 
 impl Snapshot {
-    fn is_within(&self, age: Duration) -> bool {
-        let age = if self.health.is_ok() { age } else { age.min(ERROR_TTL) };
-        self.fetched_at.elapsed() <= age
+    fn is_within(&self, max_age: Duration) -> bool {
+        let max_age = if self.health.is_ok() { max_age } else { max_age.min(ERROR_TTL) };
+        self.fetched_at.elapsed() <= max_age
     }
 }
 
 impl TargetGroups {
     /// Lists all targets in the group.
-    pub(super) async fn all(&self, group: &Group) -> Result<Vec<TargetHealthDescription>, Fault> {
+    pub(super) async fn list_targets(&self, group: &Group) -> Result<Vec<TargetHealthDescription>, Fault> {
         let request = self.client.describe_target_health().target_group_arn(&group.arn);
         let response = self.api.call(Action::DescribeTargetHealth, request.send()).await;
         let attempted = || format!("list the targets of target group {}", group.name);

@@ -164,16 +164,16 @@ impl MetadataClient {
     }
 
     /// Reads `path` with a short timeout. Logs failures and returns `None` for them.
-    async fn best_effort(&self, path: &str, what: &str) -> Option<String> {
+    async fn best_effort(&self, path: &str, description: &str) -> Option<String> {
         match timeout(CONNECT_TIMEOUT, self.optional(path)).await {
             Ok(Ok(response)) => response,
             Ok(Err(error)) => {
                 let error = ports::fault::Chain(&error).to_string();
-                tracing::warn!(error, "the instance metadata service did not return {what}");
+                tracing::warn!(error, "the instance metadata service did not return {description}");
                 None
             }
             Err(_) => {
-                tracing::warn!("the instance metadata service timed out returning {what}");
+                tracing::warn!("the instance metadata service timed out returning {description}");
                 None
             }
         }

@@ -19,7 +19,7 @@ use aws_sdk_ec2::{
     types::{Filter, Instance},
 };
 use model::HostId;
-use ports::{Fault, FaultKind, Inventory, Listed};
+use ports::{Fault, FaultKind, Inventory, ListedHost};
 use tokio::sync::watch;
 use tracing::{info, warn};
 
@@ -103,7 +103,7 @@ impl Inventory for Ec2Inventory {
         true
     }
 
-    async fn list(&self) -> Result<Vec<Listed>, Fault> {
+    async fn list(&self) -> Result<Vec<ListedHost>, Fault> {
         let inner = &self.inner;
         let mut rounds = inner.rounds.subscribe();
         inner.poll_if_due();
@@ -119,10 +119,10 @@ impl Inventory for Ec2Inventory {
         inner.cached(&inner.lock())
     }
 
-    fn set_leading(&self, all: bool) {
+    fn set_leading(&self, is_leading: bool) {
         let mut state = self.inner.lock();
-        state.is_leading = all;
-        if all {
+        state.is_leading = is_leading;
+        if is_leading {
             // Poll now: as a follower, this agent relied on the previous leader's listing.
             state.due = Instant::now();
         }
@@ -145,6 +145,7 @@ impl Inner {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Describes the tag query, for error messages.
     fn attempted(&self) -> String {
         let tags: Vec<String> =
             self.fleet.tags.iter().map(|(tag, values)| format!("{tag}={}", values.join("|"))).collect();
@@ -152,7 +153,7 @@ impl Inner {
     }
 
     /// The cached listing, or the last error if no poll has succeeded yet.
-    fn cached(&self, state: &State) -> Result<Vec<Listed>, Fault> {
+    fn cached(&self, state: &State) -> Result<Vec<ListedHost>, Fault> {
         if state.last_success.is_some() {
             return Ok(state.listing.all());
         }
@@ -195,8 +196,8 @@ impl Inner {
         match response {
             Ok(response) => {
                 let update = state.listing.apply(response);
-                for words in update.warnings {
-                    warn!("{words}");
+                for message in update.warnings {
+                    warn!("{message}");
                 }
                 state.outage_since = None;
                 if state.last_error.take().is_some() {
@@ -211,13 +212,13 @@ impl Inner {
                 }
             }
             Err(failure) => {
-                let words = failure.message(Action::DescribeInstances);
+                let message = failure.message(Action::DescribeInstances);
                 // Keep the cached listing: an error must not remove hosts.
-                warn!(error = words, "{}", self.attempted());
+                warn!(error = message, "{}", self.attempted());
                 if failure.is_outage() {
                     state.outage_since.get_or_insert_with(Instant::now);
                 }
-                state.last_error = Some((failure.kind(), words));
+                state.last_error = Some((failure.kind(), message));
                 PollOutcome::Failed
             }
         }
@@ -254,11 +255,11 @@ impl Inner {
 
     /// Lists all instances with the fleet's tags. Fails if any page fails.
     async fn list_tagged(&self) -> Result<Vec<InstanceInfo>, CallError> {
-        let escape_filter_value = |values: &[String]| {
+        let escape_values = |values: &[String]| {
             values.iter().map(|value| listing::escape_filter_value(value)).collect::<Vec<_>>()
         };
         let tags = self.fleet.tags.iter();
-        let tags = tags.map(|(tag, values)| filter(&format!("tag:{tag}"), &escape_filter_value(values)));
+        let tags = tags.map(|(tag, values)| filter(&format!("tag:{tag}"), &escape_values(values)));
         let states = filter("instance-state-name", &STATES.map(str::to_owned));
         self.describe(tags.chain([states]).collect()).await
     }
@@ -294,16 +295,16 @@ impl Inner {
     }
 
     async fn describe(&self, filters: Vec<Filter>) -> Result<Vec<InstanceInfo>, CallError> {
-        let mut described = Vec::new();
+        let mut instances = Vec::new();
         let mut token = None;
         for _ in 0..PAGES_LIMIT {
             let request = self.client.describe_instances().set_filters(Some(filters.clone()));
             let request = request.max_results(PAGE_SIZE).set_next_token(token);
             let response = self.api.call(Action::DescribeInstances, request.send()).await?;
-            described.extend(instances_in(&response));
+            instances.extend(instances_in(&response));
             token = response.next_token.filter(|token| !token.is_empty());
             if token.is_none() {
-                return Ok(described);
+                return Ok(instances);
             }
         }
         Err(CallError::Transport { message: format!("the response has more than {PAGES_LIMIT} pages") })
@@ -316,10 +317,10 @@ fn filter(name: &str, values: &[String]) -> Filter {
 
 fn instances_in(response: &DescribeInstancesOutput) -> Vec<InstanceInfo> {
     let instances = response.reservations().iter().flat_map(|reservation| reservation.instances());
-    instances.filter_map(described).collect()
+    instances.filter_map(instance_info).collect()
 }
 
-fn described(instance: &Instance) -> Option<InstanceInfo> {
+fn instance_info(instance: &Instance) -> Option<InstanceInfo> {
     let ip = |text: Option<&str>| text.and_then(|text| text.parse().ok());
     let interfaces = instance.network_interfaces().iter().map(|interface| {
         let index = interface.attachment().and_then(|attachment| attachment.device_index());
@@ -361,9 +362,10 @@ mod tests {
             InstanceNetworkInterface::builder().attachment(attachment).build()
         };
         let started_again = Instance::builder().instance_id("i-1").launch_time(DateTime::from_secs(900));
-        let launched = |instance: Instance| described(&instance).map(|described| described.launched_secs);
+        let launched = |instance: Instance| instance_info(&instance).map(|info| info.launched_secs);
         assert_eq!(launched(started_again.clone().build()), Some(900));
-        let known = started_again.network_interfaces(interface(1, 50)).network_interfaces(interface(0, 100));
-        assert_eq!(launched(known.build()), Some(100));
+        let with_interfaces =
+            started_again.network_interfaces(interface(1, 50)).network_interfaces(interface(0, 100));
+        assert_eq!(launched(with_interfaces.build()), Some(100));
     }
 }

@@ -76,13 +76,14 @@ impl Object {
     }
 
     /// Reads an error response, including the bucket's region if present. Rejected credentials are reloaded on the next call.
-    async fn refusal(&self, mut response: Response) -> Result<(CallError, Option<String>), CallError> {
+    async fn read_error(&self, mut response: Response) -> Result<(CallError, Option<String>), CallError> {
         let bytes = read(&mut response, LIMIT_BYTES).await?;
         let error = CallError::read(response.status().as_u16(), &String::from_utf8_lossy(&bytes));
         self.inner.credential_cache.invalidate_if_rejected(&self.inner.api, &error);
         Ok((error, response.header("x-amz-bucket-region").map(str::to_owned)))
     }
 
+    /// Describes the attempted operation, for error messages.
     fn attempted(&self) -> String {
         format!("read {}", self.inner.address)
     }
@@ -90,8 +91,8 @@ impl Object {
 
 #[ports::async_trait]
 impl Channel for Object {
-    async fn poll(&self, known: Option<&str>) -> Result<Poll, Fault> {
-        let headers = Vec::from_iter(known.map(|tag| ("if-none-match", tag.to_owned())));
+    async fn poll(&self, known_tag: Option<&str>) -> Result<Poll, Fault> {
+        let headers = Vec::from_iter(known_tag.map(|tag| ("if-none-match", tag.to_owned())));
         let call = async {
             let mut response = self.get(headers).await?;
             match response.status().as_u16() {
@@ -100,7 +101,7 @@ impl Channel for Object {
                     let bytes = read(&mut response, LIMIT_BYTES).await?;
                     Ok(Ok(Poll::Content(Content { bytes, tag: response.header("etag").map(str::to_owned) })))
                 }
-                _ => match self.refusal(response).await? {
+                _ => match self.read_error(response).await? {
                     (error, _) if object::is_not_found(&error) => Ok(Ok(Poll::NotFound)),
                     refusal => Ok(Err(refusal)),
                 },

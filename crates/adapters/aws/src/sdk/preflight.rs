@@ -37,14 +37,14 @@ impl TargetGroups {
             let zones = balancer.availability_zones().iter().filter_map(|zone| zone.zone_name());
             zones.map(str::to_owned).collect()
         };
-        let found = response.load_balancers();
-        if found.len() < balancers.len() {
+        let load_balancers = response.load_balancers();
+        if load_balancers.len() < balancers.len() {
             return Err(Fault::new(FaultKind::Transient, attempted(), "the response omits some of them"));
         }
-        if found.iter().any(|balancer| zones_of(balancer).iter().any(|name| name == zone)) {
+        if load_balancers.iter().any(|balancer| zones_of(balancer).iter().any(|name| name == zone)) {
             return Ok(());
         }
-        let description = found.iter().map(|balancer| {
+        let description = load_balancers.iter().map(|balancer| {
             let zones = zones_of(balancer).join(", ");
             format!("{}: {zones}", balancer.load_balancer_name().unwrap_or_default())
         });
@@ -59,26 +59,28 @@ impl TargetGroups {
     /// out of service.
     async fn registration_blocker(
         &self,
-        member: &GroupState,
-        found: &TargetGroup,
+        group_state: &GroupState,
+        target_group: &TargetGroup,
         target: &Target,
     ) -> Option<String> {
-        const BY_HAND: &str = "register it once by hand (aws elbv2 register-targets)";
-        let description = member.with_saved_parameters(self.target_description(member, target).await.ok()?);
-        let protocol_name = found.protocol().map_or("", |protocol| protocol.as_str());
+        const MANUAL_REGISTRATION_HINT: &str = "register it once by hand (aws elbv2 register-targets)";
+        let description =
+            group_state.with_saved_parameters(self.target_description(group_state, target).await.ok()?);
+        let protocol_name = target_group.protocol().map_or("", |protocol| protocol.as_str());
         if matches!(protocol_name, "QUIC" | "TCP_QUIC") && description.quic_server_id().is_none() {
             return Some(format!(
-                "its targets need a QuicServerId: {BY_HAND} with one, and the agent keeps it"
+                "its targets need a QuicServerId: {MANUAL_REGISTRATION_HINT} with one, and the agent keeps it"
             ));
         }
-        if self.kind(member).await.ok()?.target_type != TargetType::Ip {
+        if self.kind(group_state).await.ok()?.target_type != TargetType::Ip {
             return None;
         }
-        let (ip, takes) = (target.address.ip(), found.ip_address_type()?.as_str());
-        let is = if ip.is_ipv6() { "ipv6" } else { "ipv4" };
-        if takes != is {
+        let ip = target.address.ip();
+        let group_ip_type = target_group.ip_address_type()?.as_str();
+        let target_ip_type = if ip.is_ipv6() { "ipv6" } else { "ipv4" };
+        if group_ip_type != target_ip_type {
             return Some(format!(
-                "its targets are {takes} addresses, and the service is at {ip}: set service.NAME.address, or use another group"
+                "its targets are {group_ip_type} addresses, and the service is at {ip}: set service.NAME.address, or use another group"
             ));
         }
         let instance = self.instance.as_ref()?;
@@ -87,66 +89,72 @@ impl TargetGroups {
                 "{ip} is the host's public address, which no target group accepts: set service.NAME.address to its private one"
             ));
         }
-        let (theirs, ours) = (found.vpc_id()?, instance.vpc().await?);
-        (theirs != ours && description.availability_zone().is_none()).then(|| {
+        let group_vpc = target_group.vpc_id()?;
+        let host_vpc = instance.vpc().await?;
+        (group_vpc != host_vpc && description.availability_zone().is_none()).then(|| {
             format!(
-                "it is for {theirs}, and this host is in {ours}: {BY_HAND} with AvailabilityZone=all, and the agent keeps that"
+                "it is for {group_vpc}, and this host is in {host_vpc}: {MANUAL_REGISTRATION_HINT} with AvailabilityZone=all, and the agent keeps that"
             )
         })
     }
 
     pub(super) async fn preflight(
         &self,
-        member: &GroupState,
+        group_state: &GroupState,
         target: &Target,
         zone: Option<&str>,
     ) -> Result<(), Fault> {
-        let mut progress = member.progress.lock().await;
-        if progress.began.is_none_or(|began| PROGRESS_TTL < began.elapsed()) {
+        let mut progress = group_state.progress.lock().await;
+        if progress.began.is_none_or(|began| began.elapsed() > PROGRESS_TTL) {
             *progress = PreflightProgress { began: Some(Instant::now()), ..PreflightProgress::default() };
         }
         let is_new = progress.group.is_none();
-        let mut checked = self.resume_preflight(member, target, zone, &mut progress).await;
-        if !is_new && checked.as_ref().is_err_and(|fault| fault.kind == FaultKind::Permanent) {
+        let mut result = self.resume_preflight(group_state, target, zone, &mut progress).await;
+        if !is_new && result.as_ref().is_err_and(|fault| fault.kind == FaultKind::Permanent) {
             // The cached results may predate a fix, so check again from the start.
             *progress = PreflightProgress { began: Some(Instant::now()), ..PreflightProgress::default() };
-            checked = self.resume_preflight(member, target, zone, &mut progress).await;
+            result = self.resume_preflight(group_state, target, zone, &mut progress).await;
         }
-        if checked.as_ref().err().is_none_or(|fault| fault.kind == FaultKind::Permanent) {
+        if result.as_ref().err().is_none_or(|fault| fault.kind == FaultKind::Permanent) {
             // The preflight has finished. The next one must not reuse its results.
             *progress = PreflightProgress::default();
         }
-        checked
+        result
     }
 
     async fn resume_preflight(
         &self,
-        member: &GroupState,
+        group_state: &GroupState,
         target: &Target,
         zone: Option<&str>,
         progress: &mut PreflightProgress,
     ) -> Result<(), Fault> {
-        let group = &member.group;
-        let PreflightProgress { group: known, is_zone_checked, is_drain_checked, health: seen, .. } =
-            progress;
-        let found = match known {
-            Some(found) => &*found,
+        let group = &group_state.group;
+        let PreflightProgress {
+            group: cached_group,
+            is_zone_checked,
+            is_drain_checked,
+            health: cached_health,
+            ..
+        } = progress;
+        let target_group = match cached_group {
+            Some(target_group) => &*target_group,
             unknown => &*unknown.insert(self.describe(group).await?),
         };
-        let kind = kind_of(group, found)?;
+        let kind = kind_of(group, target_group)?;
         // Cache the kind to save a later request.
-        let _ = member.kind.set(kind);
+        let _ = group_state.kind.set(kind);
         let permanent = |message: &str| {
             Err(Fault::new(FaultKind::Permanent, format!("describe target group {}", group.name), message))
         };
-        if found.load_balancer_arns().is_empty() {
+        if target_group.load_balancer_arns().is_empty() {
             return permanent(
                 "no load balancer sends requests to it: attach it to a listener, or to a rule of one",
             );
         }
         let zone_check = async {
             if let Some(zone) = zone.filter(|_| !*is_zone_checked) {
-                self.check_zone(group, found.load_balancer_arns(), zone).await?;
+                self.check_zone(group, target_group.load_balancer_arns(), zone).await?;
                 *is_zone_checked = true;
             }
             Ok(())
@@ -154,26 +162,26 @@ impl TargetGroups {
         // The drain time is only needed later. Reading it now verifies the permission.
         let drain = async {
             if !*is_drain_checked {
-                self.drain(member).await?;
+                self.drain_time(group_state).await?;
             }
             *is_drain_checked = true;
             Ok(())
         };
         let health = async {
-            if seen.as_ref().is_none_or(|(of, _)| of != target) {
-                *seen = Some((target.clone(), self.health(member, target).await?));
+            if cached_health.as_ref().is_none_or(|(cached_target, _)| cached_target != target) {
+                *cached_health = Some((target.clone(), self.health(group_state, target).await?));
             }
             Ok(())
         };
         // Run the calls concurrently, because each may be slow.
         let (zone_check, drain, health) = tokio::join!(zone_check, drain, health);
         zone_check.and(drain).and(health)?;
-        if let Some(why) = self.registration_blocker(member, found, target).await {
+        if let Some(why) = self.registration_blocker(group_state, target_group, target).await {
             return permanent(&why);
         }
         // `RegisterTargets` has no dry run, so its permission cannot be checked here.
-        // Pass `false` so that a target that an NLB is still registering counts as initial, not unused.
-        match seen.as_ref().map(|(_, health)| health_of(health, false).target_health()) {
+        // Pass `is_network = false`, so that a target that an NLB is still registering counts as initial, not unused.
+        match cached_health.as_ref().map(|(_, health)| health_of(health, false).target_health()) {
             Some(Ok(TargetHealth::Unused { reason })) => {
                 permanent(&format!("{} gets no requests: {reason}", target.host))
             }

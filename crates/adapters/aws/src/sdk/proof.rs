@@ -89,7 +89,8 @@ pub struct Sts {
 }
 
 impl Session {
-    /// The signature covers the host name, so the prover and the verifier must use the same STS endpoint override.
+    /// Creates an STS client. A proof's signature covers the host name, so the prover and the verifier must use the
+    /// same STS endpoint override.
     #[must_use]
     pub fn sts(&self) -> Sts {
         let endpoint = endpoint_override(&self.config, Service::Sts);
@@ -111,13 +112,13 @@ impl Session {
                 "this host is not known to be an instance",
             ));
         };
-        let found = match timeout(CALL_TIMEOUT, instance.credentials()).await {
-            Ok(found) => {
-                found.map_err(|error| CallError::NoCredentials { message: root_cause(&error).to_string() })
+        let result = match timeout(CALL_TIMEOUT, instance.credentials()).await {
+            Ok(result) => {
+                result.map_err(|error| CallError::NoCredentials { message: root_cause(&error).to_string() })
             }
             Err(_) => Err(CallError::Timeout),
         };
-        found.map_err(|failure| Fault::new(failure.kind(), attempted, failure.summary()))
+        result.map_err(|failure| Fault::new(failure.kind(), attempted, failure.summary()))
     }
 }
 
@@ -194,14 +195,15 @@ impl Sts {
         let result = timeout(CALL_TIMEOUT, send(&self.client, request, LIMIT_BYTES)).await;
         let (response, bytes) = result.unwrap_or(Err(CallError::Timeout))?;
         match response.status().as_u16() {
-            200 if LIMIT_BYTES < bytes.len() => Err(CallError::Unreadable { status: 200 }),
+            200 if bytes.len() > LIMIT_BYTES => Err(CallError::Unreadable { status: 200 }),
             200 => Ok(bytes),
             status => Err(CallError::read(status, &String::from_utf8_lossy(&bytes))),
         }
     }
 }
 
-/// A proxy only tunnels https, which all regional endpoints use. It could forge a response over plain http.
+/// Allows a proxy only for https, which the proxy merely tunnels. Over plain http, it could forge the STS response.
+/// All regional endpoints use https.
 fn may_use_proxy(endpoint_override: Option<&str>) -> bool {
     endpoint_override.is_none_or(|url| Url::parse(url).is_ok_and(|url| url.is_https()))
 }

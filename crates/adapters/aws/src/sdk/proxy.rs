@@ -43,7 +43,8 @@ impl HttpClient for SdkClient {
             builder.tls_provider(Provider::Rustls(CryptoMode::AwsLc)).build()
         };
         let router = || {
-            let (direct, proxied) = (connector(ProxyConfig::disabled()), connector(ProxyConfig::from_env()));
+            let direct = connector(ProxyConfig::disabled());
+            let proxied = connector(ProxyConfig::from_env());
             SharedHttpConnector::new(Router { direct, proxied })
         };
         let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);

@@ -26,15 +26,15 @@ impl PriorDeregistration {
 
     /// Whether the targets were deregistered within the last `time`.
     pub(super) fn is_within(&self, time: Duration) -> bool {
-        self.get().is_some_and(|left| left.elapsed() < time)
+        self.get().is_some_and(|deregistered_at| deregistered_at.elapsed() < time)
     }
 
     fn get(&self) -> Option<Instant> {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn set(&self, left: Option<Instant>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = left;
+    pub(super) fn set(&self, deregistered_at: Option<Instant>) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = deregistered_at;
     }
 }
 
@@ -43,10 +43,10 @@ impl TargetGroups {
     /// sending traffic after deregistration.
     pub async fn registered(&self, target: &Target) -> Vec<Registration> {
         let mut registered = Vec::new();
-        for member in &*self.groups {
-            // Deregistration needs the same lookups, and will report the error.
+        for group_state in &*self.groups {
+            // Skip the group if a lookup fails. Deregistration makes the same lookups, and will report the error.
             let (Ok(kind), Ok(description)) =
-                (self.kind(member).await, self.target_description(member, target).await)
+                (self.kind(group_state).await, self.target_description(group_state, target).await)
             else {
                 continue;
             };
@@ -54,12 +54,13 @@ impl TargetGroups {
                 continue;
             }
             // Refresh, because an operator may have re-registered the target. On failure, use the cached parameters.
-            let _ = timeout(LOOKUP_TIMEOUT, self.health(member, target)).await;
+            let _ = timeout(LOOKUP_TIMEOUT, self.health(group_state, target)).await;
             let TargetDescription { id, port, availability_zone: zone, quic_server_id, .. } =
-                member.with_saved_parameters(description);
+                group_state.with_saved_parameters(description);
             if kind.is_network || zone.is_some() {
-                let (id, port) = (id.unwrap_or_default(), port.unwrap_or_default());
-                let group = member.group.arn.clone();
+                let id = id.unwrap_or_default();
+                let port = port.unwrap_or_default();
+                let group = group_state.group.arn.clone();
                 registered.push(Registration { group, id, port, zone, quic_server_id });
             }
         }
@@ -68,16 +69,17 @@ impl TargetGroups {
 
     /// Restores the state saved by a previous agent process.
     #[must_use]
-    pub fn with_saved_state(self, before: &SavedState) -> Self {
-        self.prior_deregistration.set(before.left.and_then(|ago| Instant::now().checked_sub(ago)));
-        for member in &*self.groups {
-            for target in before.targets.iter().filter(|target| target.group == member.group.arn) {
-                let described = TargetDescription::builder()
+    pub fn with_saved_state(self, saved: &SavedState) -> Self {
+        self.prior_deregistration.set(saved.deregistered_ago.and_then(|ago| Instant::now().checked_sub(ago)));
+        for group_state in &*self.groups {
+            for target in saved.targets.iter().filter(|target| target.group == group_state.group.arn) {
+                let builder = TargetDescription::builder()
                     .id(&target.id)
                     .port(target.port)
                     .set_availability_zone(target.zone.clone())
                     .set_quic_server_id(target.quic_server_id.clone());
-                member.save_parameters(&TargetHealthDescription::builder().target(described.build()).build());
+                group_state
+                    .save_parameters(&TargetHealthDescription::builder().target(builder.build()).build());
             }
         }
         self

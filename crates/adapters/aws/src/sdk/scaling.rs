@@ -141,16 +141,16 @@ impl ScalingGroup {
 
     async fn hooks(&self) -> Result<Vec<Hook>, Fault> {
         let parameters = [("AutoScalingGroupName", self.name.as_str())];
-        let found = self.describe(Action::DescribeLifecycleHooks, "LifecycleHooks", &parameters);
+        let request = self.describe(Action::DescribeLifecycleHooks, "LifecycleHooks", &parameters);
         let hook = |fields: BTreeMap<String, String>| {
-            let of = |name: &str| fields.get(name).cloned().unwrap_or_default();
+            let field = |name: &str| fields.get(name).cloned().unwrap_or_default();
             Hook {
-                name: of("LifecycleHookName"),
-                transition: of("LifecycleTransition"),
-                timeout: Duration::from_secs(of("HeartbeatTimeout").parse().unwrap_or_default()),
+                name: field("LifecycleHookName"),
+                transition: field("LifecycleTransition"),
+                timeout: Duration::from_secs(field("HeartbeatTimeout").parse().unwrap_or_default()),
             }
         };
-        Ok(found.await?.into_iter().map(hook).collect())
+        Ok(request.await?.into_iter().map(hook).collect())
     }
 
     /// Restarts the hook's timeout. Returns whether a lifecycle action is active.
@@ -174,14 +174,14 @@ impl ScalingGroup {
         &self,
         action: Action,
         hook: &Hook,
-        more: &[(&'static str, &str)],
+        extra_parameters: &[(&'static str, &str)],
     ) -> Result<bool, Fault> {
         let parameters = [
             ("AutoScalingGroupName", self.name.as_str()),
             ("LifecycleHookName", hook.name.as_str()),
             ("InstanceId", self.instance.as_str()),
         ];
-        match self.query(action, &[&parameters[..], more].concat()).await {
+        match self.query(action, &[&parameters[..], extra_parameters].concat()).await {
             Ok(_) => Ok(true),
             Err(error) if is_no_active_action(&error) => Ok(false),
             Err(error) => Err(self.fault(action, error)),
@@ -257,16 +257,16 @@ impl ScalingGroup {
 }
 
 /// Parses the `Response/Result/LIST/member` elements. Fields that are not plain text are skipped.
-fn members(answer: &str, list: &str) -> Result<Vec<BTreeMap<String, String>>, XmlDecodeError> {
-    let mut document = Document::new(answer);
+fn members(xml: &str, list: &str) -> Result<Vec<BTreeMap<String, String>>, XmlDecodeError> {
+    let mut document = Document::new(xml);
     let mut response = document.root_element()?;
     let mut members = Vec::new();
     while let Some(mut result) = response.next_tag() {
-        while let Some(mut found) = result.next_tag() {
-            if !found.start_el().matches(list) {
+        while let Some(mut element) = result.next_tag() {
+            if !element.start_el().matches(list) {
                 continue;
             }
-            while let Some(mut member) = found.next_tag() {
+            while let Some(mut member) = element.next_tag() {
                 let mut fields = BTreeMap::new();
                 while let Some(mut field) = member.next_tag() {
                     let name = field.start_el().local().to_owned();

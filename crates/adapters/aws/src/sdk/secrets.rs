@@ -117,7 +117,8 @@ impl Session {
         let reader = Secrets { queues: Arc::new(queues), ..self.secrets() };
         let reads: Vec<_> = secrets.iter().map(|secret| reader.check(secret)).collect();
         let mut reads = stream::iter(reads).buffer_unordered(CHECK_CONCURRENCY);
-        let (mut errors, mut unchecked) = (Vec::new(), secrets.len());
+        let mut errors = Vec::new();
+        let mut unchecked = secrets.len();
         let collect = async {
             while let Some(error) = reads.next().await {
                 errors.extend(error);

@@ -69,8 +69,8 @@ impl Service {
 
 /// The service-specific or global endpoint override, if set.
 pub(super) fn endpoint_override(config: &SdkConfig, service: Service) -> Option<String> {
-    let own = std::env::var(service.variable()).ok().filter(|url| !url.is_empty());
-    own.or_else(|| config.endpoint_url().map(str::to_owned))
+    let service_url = std::env::var(service.variable()).ok().filter(|url| !url.is_empty());
+    service_url.or_else(|| config.endpoint_url().map(str::to_owned))
 }
 
 /// The endpoint of a service's API. Not for S3, where each bucket has its own endpoint.
@@ -78,7 +78,8 @@ pub(super) async fn endpoint(config: &SdkConfig, service: Service, region: &str)
     match endpoint_override(config, service) {
         Some(url) => Ok(url),
         None => {
-            let (fips, dual_stack) = (config.use_fips() == Some(true), config.use_dual_stack() == Some(true));
+            let fips = config.use_fips() == Some(true);
+            let dual_stack = config.use_dual_stack() == Some(true);
             regional_endpoint(service, region, fips, dual_stack).await
         }
     }
@@ -94,8 +95,8 @@ async fn regional_endpoint(
     let resolve = async |dual_stack| {
         let parameters = Params::builder().region(region).use_fips(fips).use_dual_stack(dual_stack).build();
         let parameters = parameters.map_err(|error| error.to_string())?;
-        let found = ResolveEndpoint::resolve_endpoint(&DefaultResolver::new(), &parameters).await;
-        found.map(|found| found.url().to_owned()).map_err(|error| error.to_string())
+        let resolved = ResolveEndpoint::resolve_endpoint(&DefaultResolver::new(), &parameters).await;
+        resolved.map(|resolved| resolved.url().to_owned()).map_err(|error| error.to_string())
     };
     let mut url = resolve(dual_stack).await?;
     if service == Service::SecretsManager {
@@ -136,7 +137,8 @@ pub(super) async fn send(
     Ok((response, bytes))
 }
 
-/// Sends a request without reading the response body. The caller applies one timeout to this and to loading credentials.
+/// Sends a request without reading the response body. Sets no timeout: the caller applies a single timeout that covers
+/// both loading the credentials and sending the request.
 pub(super) async fn call(client: &Client, request: HttpRequest) -> Result<Response, CallError> {
     let method = request.method().parse::<Method>().map_err(transport_error)?;
     let body = request.body().bytes().unwrap_or_default().to_vec();
@@ -222,18 +224,22 @@ impl CredentialCache {
         if let Some(credentials) = cached.filter(is_fresh) {
             return Ok(credentials);
         }
-        let none = |message: String| CallError::NoCredentials { message };
-        let provider =
-            self.provider.as_ref().ok_or_else(|| none("no credential provider is configured".to_owned()))?;
-        let fresh =
-            provider.provide_credentials().await.map_err(|error| none(root_cause(&error).to_string()))?;
+        let no_credentials = |message: String| CallError::NoCredentials { message };
+        let provider = self
+            .provider
+            .as_ref()
+            .ok_or_else(|| no_credentials("no credential provider is configured".to_owned()))?;
+        let fresh = provider
+            .provide_credentials()
+            .await
+            .map_err(|error| no_credentials(root_cause(&error).to_string()))?;
         *self.cached.lock().unwrap_or_else(PoisonError::into_inner) = Some(fresh.clone());
         Ok(fresh)
     }
 
     /// Clears the cache if the error calls for new credentials.
     pub(super) fn invalidate_if_rejected(&self, api: &Api, error: &CallError) {
-        if api.is_due(&self.renewal, error) {
+        if api.is_renewal_due(&self.renewal, error) {
             *self.cached.lock().unwrap_or_else(PoisonError::into_inner) = None;
         }
     }

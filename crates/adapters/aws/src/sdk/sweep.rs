@@ -20,33 +20,38 @@ const MAX_INSTANCES: i32 = 64;
 
 /// The result of a sweep, as `address:port` strings.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Swept {
+pub struct SweepReport {
     pub deregistered: Vec<String>,
     /// Targets that stay registered because they are not reported unhealthy.
-    pub left: Vec<String>,
+    pub remaining: Vec<String>,
 }
 
 impl Session {
-    /// Deregisters the unhealthy IP targets whose address is in `gone` and whose port is in the service's range, which
-    /// starts at `group.port`.
+    /// Deregisters the unhealthy IP targets whose address is in `terminated` and whose port is in the service's range,
+    /// which starts at `group.port`.
     ///
     /// # Errors
     /// A request failed.
-    pub async fn sweep(&self, region: &str, group: &Group, gone: &BTreeSet<IpAddr>) -> Result<Swept, Fault> {
+    pub async fn sweep(
+        &self,
+        region: &str,
+        group: &Group,
+        terminated: &BTreeSet<IpAddr>,
+    ) -> Result<SweepReport, Fault> {
         let targets = self.target_groups(region, vec![group.clone()], group.port);
-        let mut swept = Swept::default();
-        let found = targets.describe(group).await?;
-        if !kind_of(group, &found).is_ok_and(|kind| kind.target_type == TargetType::Ip) {
+        let mut swept = SweepReport::default();
+        let target_group = targets.describe(group).await?;
+        if !kind_of(group, &target_group).is_ok_and(|kind| kind.target_type == TargetType::Ip) {
             return Ok(swept);
         }
         let mut dead: Vec<TargetDescription> = Vec::new();
-        for found in &targets.all(group).await? {
-            let Some(target) = found.target().filter(|target| is_orphaned(target, group, gone)) else {
+        for entry in &targets.list_targets(group).await? {
+            let Some(target) = entry.target().filter(|target| is_orphaned(target, group, terminated)) else {
                 continue;
             };
             let description =
                 format!("{}:{}", target.id().unwrap_or_default(), target.port().unwrap_or_default());
-            match health_of(found, false).target_health() {
+            match health_of(entry, false).target_health() {
                 Ok(TargetHealth::Unhealthy { .. }) => {
                     swept.deregistered.push(description);
                     dead.push(target.clone());
@@ -55,7 +60,7 @@ impl Session {
                 // Even an unused target may be alive.
                 Ok(TargetHealth::Initial | TargetHealth::InService | TargetHealth::Unused { .. })
                 | Err(_) => {
-                    swept.left.push(description);
+                    swept.remaining.push(description);
                 }
             }
         }
@@ -71,8 +76,8 @@ impl Session {
     }
 }
 
-fn is_orphaned(target: &TargetDescription, group: &Group, gone: &BTreeSet<IpAddr>) -> bool {
-    let is_gone = target.id().and_then(|id| id.parse().ok()).is_some_and(|ip| gone.contains(&ip));
+fn is_orphaned(target: &TargetDescription, group: &Group, terminated: &BTreeSet<IpAddr>) -> bool {
+    let is_terminated = target.id().and_then(|id| id.parse().ok()).is_some_and(|ip| terminated.contains(&ip));
     let first = i32::from(group.port);
-    is_gone && target.port().is_some_and(|port| (first..first + MAX_INSTANCES).contains(&port))
+    is_terminated && target.port().is_some_and(|port| (first..first + MAX_INSTANCES).contains(&port))
 }

@@ -24,11 +24,11 @@ use super::{
 use crate::{Group, health::Health, is_instance_id, lifecycle, permissions::Action};
 
 /// The target group attribute for the deregistration delay (ELB API version 2015-12-01).
-const DELAY: &str = "deregistration_delay.timeout_seconds";
+const DELAY_ATTRIBUTE: &str = "deregistration_delay.timeout_seconds";
 /// The largest deregistration delay that AWS allows.
 const DELAY_LIMIT_SECS: u64 = 3_600;
 /// The attribute that makes an NLB close open connections at the end of a drain. An ALB always closes them.
-const TERMINATION: &str = "deregistration_delay.connection_termination.enabled";
+const TERMINATION_ATTRIBUTE: &str = "deregistration_delay.connection_termination.enabled";
 /// An NLB may send new connections to a deregistered target for this long, regardless of the configured delay. AWS's
 /// NLB guide recommends at least this delay.
 const MIN_NLB_DRAIN: Duration = Duration::from_secs(120);
@@ -77,17 +77,17 @@ impl TargetGroups {
         let response = self.api.call(Action::DescribeTargetGroups, request.send()).await;
         let response =
             response.map_err(|error| error.into_fault(Action::DescribeTargetGroups, attempted()))?;
-        let mut found = response.target_groups.unwrap_or_default().into_iter();
-        let found = found.find(|found| found.target_group_arn() == Some(&group.arn));
-        found.ok_or_else(|| {
+        let mut groups = response.target_groups.unwrap_or_default().into_iter();
+        let target_group = groups.find(|target_group| target_group.target_group_arn() == Some(&group.arn));
+        target_group.ok_or_else(|| {
             Fault::new(FaultKind::Transient, attempted(), "the response describes another target group")
         })
     }
 
-    pub(super) async fn kind(&self, member: &GroupState) -> Result<Kind, Fault> {
-        let kind = member.kind.get_or_try_init(|| async {
-            let found = self.describe(&member.group).await?;
-            kind_of(&member.group, &found)
+    pub(super) async fn kind(&self, group_state: &GroupState) -> Result<Kind, Fault> {
+        let kind = group_state.kind.get_or_try_init(|| async {
+            let target_group = self.describe(&group_state.group).await?;
+            kind_of(&group_state.group, &target_group)
         });
         kind.await.copied()
     }
@@ -95,14 +95,14 @@ impl TargetGroups {
     /// The target's id and port in the group.
     pub(super) async fn target_description(
         &self,
-        member: &GroupState,
+        group_state: &GroupState,
         target: &Target,
     ) -> Result<TargetDescription, Fault> {
-        let id = match self.kind(member).await?.target_type {
+        let id = match self.kind(group_state).await?.target_type {
             TargetType::Ip => target.address.ip().to_string(),
             TargetType::Instance if is_instance_id(target.host.as_str()) => target.host.to_string(),
             TargetType::Instance => {
-                let attempted = format!("name {} in target group {}", target.host, member.group.name);
+                let attempted = format!("name {} in target group {}", target.host, group_state.group.name);
                 let message = "its targets are instances, and this host is not named by an instance id: set \
                              inventory.kind = \"ec2\", or agent.host to the instance id, or use a group whose targets \
                              are addresses";
@@ -110,32 +110,37 @@ impl TargetGroups {
             }
         };
         let port_offset = target.address.port().saturating_sub(self.first_port);
-        let port = i32::from(member.group.port.saturating_add(port_offset));
+        let port = i32::from(group_state.group.port.saturating_add(port_offset));
         Ok(TargetDescription::builder().id(id).port(port).build())
     }
 
     pub(super) async fn health(
         &self,
-        member: &GroupState,
+        group_state: &GroupState,
         target: &Target,
     ) -> Result<TargetHealthDescription, Fault> {
-        let description = self.target_description(member, target).await?;
-        let attempted =
-            || format!("ask target group {} about {}", member.group.name, target_label(target, &description));
-        let request = self.client.describe_target_health().target_group_arn(&member.group.arn);
+        let description = self.target_description(group_state, target).await?;
+        let attempted = || {
+            format!(
+                "ask target group {} about {}",
+                group_state.group.name,
+                target_label(target, &description)
+            )
+        };
+        let request = self.client.describe_target_health().target_group_arn(&group_state.group.arn);
         let request = request.targets(description.clone()).send();
         let response = self.api.call(Action::DescribeTargetHealth, request).await;
         let response =
             response.map_err(|error| error.into_fault(Action::DescribeTargetHealth, attempted()))?;
-        let found = response.target_health_descriptions.unwrap_or_default().into_iter().find(|found| {
-            found
+        let entry = response.target_health_descriptions.unwrap_or_default().into_iter().find(|entry| {
+            entry
                 .target()
-                .is_some_and(|found| found.id() == description.id() && found.port() == description.port())
+                .is_some_and(|listed| listed.id() == description.id() && listed.port() == description.port())
         });
-        let unnamed = "the response omits it";
-        let found = found.ok_or_else(|| Fault::new(FaultKind::Transient, attempted(), unnamed))?;
-        member.save_parameters(&found);
-        Ok(found)
+        let message = "the response omits it";
+        let entry = entry.ok_or_else(|| Fault::new(FaultKind::Transient, attempted(), message))?;
+        group_state.save_parameters(&entry);
+        Ok(entry)
     }
 
     /// Fails if the lifecycle state or a spot interruption forbids registration. Requests sent to an instance that is
@@ -153,8 +158,9 @@ impl TargetGroups {
         Err(Fault::new(FaultKind::Permanent, format!("register {}", target.host), message))
     }
 
-    /// Like [`Self::check_lifecycle`], but also deregisters the target on failure. It may just have been registered, possibly
-    /// by a call whose response was lost. A deregistration error takes precedence, so that the caller retries.
+    /// Like [`Self::check_lifecycle`], but also deregisters the target on failure. The target may just have been
+    /// registered, possibly by a call whose response was lost. A deregistration error takes precedence over the
+    /// lifecycle error, so that the caller retries.
     async fn check_lifecycle_or_deregister(&self, target: &Target) -> Result<(), Fault> {
         let checked = self.check_lifecycle(target).await;
         if checked.is_err() {
@@ -164,36 +170,37 @@ impl TargetGroups {
     }
 
     /// The group's drain time. Cached only briefly, because operators can change it at any time.
-    pub(super) async fn drain(&self, member: &GroupState) -> Result<Duration, Fault> {
-        let is_network = self.kind(member).await?.is_network;
-        let mut known = member.drain.lock().await;
-        if let Some((_, drain)) = known.filter(|(at, _)| at.elapsed() < DELAY_TTL) {
+    pub(super) async fn drain_time(&self, group_state: &GroupState) -> Result<Duration, Fault> {
+        let is_network = self.kind(group_state).await?.is_network;
+        let mut cached = group_state.drain.lock().await;
+        if let Some((_, drain)) = cached.filter(|(at, _)| at.elapsed() < DELAY_TTL) {
             return Ok(drain);
         }
-        let attributes = self.attributes(member).await?;
-        let said = attributes.get(DELAY).map_or("", String::as_str);
-        let Some(seconds) = said.parse().ok().filter(|seconds| *seconds <= DELAY_LIMIT_SECS) else {
-            let message = format!("the answer has no {DELAY} of 0 to {DELAY_LIMIT_SECS}: {said:?}");
-            return Err(Fault::new(FaultKind::Transient, attributes_context(&member.group), message));
+        let attributes = self.attributes(group_state).await?;
+        let value = attributes.get(DELAY_ATTRIBUTE).map_or("", String::as_str);
+        let Some(seconds) = value.parse().ok().filter(|seconds| *seconds <= DELAY_LIMIT_SECS) else {
+            let message =
+                format!("the answer has no {DELAY_ATTRIBUTE} of 0 to {DELAY_LIMIT_SECS}: {value:?}");
+            return Err(Fault::new(FaultKind::Transient, attributes_context(&group_state.group), message));
         };
         let mut drain = Duration::from_secs(seconds);
         if is_network {
             drain = drain.max(self.network_drain);
             if let Some(warning) =
-                connection_termination_warning(&member.group, &attributes).filter(|_| known.is_none())
+                connection_termination_warning(&group_state.group, &attributes).filter(|_| cached.is_none())
             {
                 warn!("{warning}");
             }
         }
-        *known = Some((Instant::now(), drain));
+        *cached = Some((Instant::now(), drain));
         Ok(drain)
     }
 
-    async fn attributes(&self, member: &GroupState) -> Result<BTreeMap<String, String>, Fault> {
-        let request = self.client.describe_target_group_attributes().target_group_arn(&member.group.arn);
+    async fn attributes(&self, group_state: &GroupState) -> Result<BTreeMap<String, String>, Fault> {
+        let request = self.client.describe_target_group_attributes().target_group_arn(&group_state.group.arn);
         let response = self.api.call(Action::DescribeTargetGroupAttributes, request.send()).await;
         let response = response.map_err(|error| {
-            error.into_fault(Action::DescribeTargetGroupAttributes, attributes_context(&member.group))
+            error.into_fault(Action::DescribeTargetGroupAttributes, attributes_context(&group_state.group))
         })?;
         let attributes = response.attributes.unwrap_or_default().into_iter();
         Ok(attributes.filter_map(|attribute| Some((attribute.key?, attribute.value?))).collect())
@@ -201,45 +208,50 @@ impl TargetGroups {
 
     /// Best-effort warnings about the groups' configuration. They do not block a rollout.
     pub async fn warnings(&self) -> Vec<String> {
-        let mut found = Vec::new();
-        for member in &*self.groups {
-            if self.kind(member).await.is_ok_and(|kind| kind.is_network)
-                && let Ok(attributes) = self.attributes(member).await
+        let mut warnings = Vec::new();
+        for group_state in &*self.groups {
+            if self.kind(group_state).await.is_ok_and(|kind| kind.is_network)
+                && let Ok(attributes) = self.attributes(group_state).await
             {
-                found.extend(connection_termination_warning(&member.group, &attributes));
+                warnings.extend(connection_termination_warning(&group_state.group, &attributes));
             }
         }
-        found
+        warnings
     }
 
-    async fn register(&self, member: &GroupState, target: &Target) -> Result<(), Fault> {
-        let description = member.with_saved_parameters(self.target_description(member, target).await?);
+    async fn register(&self, group_state: &GroupState, target: &Target) -> Result<(), Fault> {
+        let description =
+            group_state.with_saved_parameters(self.target_description(group_state, target).await?);
         let attempted = || {
-            format!("register {} with target group {}", target_label(target, &description), member.group.name)
+            format!(
+                "register {} with target group {}",
+                target_label(target, &description),
+                group_state.group.name
+            )
         };
-        let call = self.client.register_targets().target_group_arn(&member.group.arn);
+        let call = self.client.register_targets().target_group_arn(&group_state.group.arn);
         let response = self.api.call(Action::RegisterTargets, call.targets(description.clone()).send()).await;
         response.map_err(|error| error.into_fault(Action::RegisterTargets, attempted()))?;
-        member.mark_registered(&description);
+        group_state.mark_registered(&description);
         self.prior_deregistration.set(None);
         Ok(())
     }
 
-    async fn deregister(&self, member: &GroupState, target: &Target) -> Result<(), Fault> {
-        let description = self.target_description(member, target).await?;
+    async fn deregister(&self, group_state: &GroupState, target: &Target) -> Result<(), Fault> {
+        let description = self.target_description(group_state, target).await?;
         let attempted = || {
             format!(
                 "deregister {} from target group {}",
                 target_label(target, &description),
-                member.group.name
+                group_state.group.name
             )
         };
-        let call = self.client.deregister_targets().target_group_arn(&member.group.arn);
+        let call = self.client.deregister_targets().target_group_arn(&group_state.group.arn);
         match self.api.call(Action::DeregisterTargets, call.targets(description.clone()).send()).await {
             Ok(_) => {
                 // If a previous agent process deregistered the target, keep that start time for the drain.
                 if !self.prior_deregistration.is_set() {
-                    member.mark_deregistered(&description);
+                    group_state.mark_deregistered(&description);
                 }
                 Ok(())
             }
@@ -250,28 +262,30 @@ impl TargetGroups {
     }
 
     async fn deregister_all(&self, target: &Target) -> Result<(), Fault> {
-        first_error(join_all(self.groups.iter().map(|member| self.deregister(member, target))).await)
+        first_error(
+            join_all(self.groups.iter().map(|group_state| self.deregister(group_state, target))).await,
+        )
     }
 
     async fn health_in<'m>(
         &self,
-        member: &'m GroupState,
+        group_state: &'m GroupState,
         target: &Target,
     ) -> Result<(&'m str, TargetHealth), Fault> {
-        let found = self.health(member, target).await?;
-        let name = member.group.name.as_str();
+        let entry = self.health(group_state, target).await?;
+        let name = group_state.group.name.as_str();
         let unknown = |unknown| {
             let attempted = format!("ask target group {name} about {}", target.host);
             Fault::new(FaultKind::Transient, attempted, unknown)
         };
-        let is_network = self.kind(member).await?.is_network;
-        let health = health_of(&found, is_network).target_health().map_err(unknown)?;
+        let is_network = self.kind(group_state).await?.is_network;
+        let health = health_of(&entry, is_network).target_health().map_err(unknown)?;
         let left_recently = |description| {
-            member.deregistered_within(description, self.network_drain)
+            group_state.deregistered_within(description, self.network_drain)
                 || self.prior_deregistration.is_within(self.network_drain)
         };
         let is_nlb_draining =
-            is_network && health == TargetHealth::Absent && found.target().is_some_and(left_recently);
+            is_network && health == TargetHealth::Absent && entry.target().is_some_and(left_recently);
         Ok((name, if is_nlb_draining { TargetHealth::Draining } else { health }))
     }
 }
@@ -280,36 +294,42 @@ impl TargetGroups {
 impl Balancer for TargetGroups {
     async fn join(&self, target: &Target) -> Result<(), Fault> {
         self.check_lifecycle_or_deregister(target).await?;
-        first_error(join_all(self.groups.iter().map(|member| self.register(member, target))).await)?;
+        first_error(
+            join_all(self.groups.iter().map(|group_state| self.register(group_state, target))).await,
+        )?;
         // Check again: Auto Scaling may have begun termination, and deregistered the target just before this registration.
         self.check_lifecycle_or_deregister(target).await
     }
 
     /// Succeeds with `None` if the drain time cannot be read.
     async fn leave(&self, target: &Target) -> Result<Option<Duration>, Fault> {
-        let lengths = timeout(LOOKUP_TIMEOUT, join_all(self.groups.iter().map(|member| self.drain(member))));
-        let (left, lengths) = tokio::join!(self.deregister_all(target), lengths);
-        left?;
-        let lengths = lengths.map_or_else(
-            |_| Err(Fault::new(FaultKind::Transient, "ask how long targets drain", "no answer in time")),
-            |lengths| lengths.into_iter().collect::<Result<Vec<_>, _>>(),
+        let drain_times = timeout(
+            LOOKUP_TIMEOUT,
+            join_all(self.groups.iter().map(|group_state| self.drain_time(group_state))),
         );
-        let unknown = |fault: &Fault| {
+        let (deregistered, drain_times) = tokio::join!(self.deregister_all(target), drain_times);
+        deregistered?;
+        let drain_times = drain_times.map_or_else(
+            |_| Err(Fault::new(FaultKind::Transient, "ask how long targets drain", "no answer in time")),
+            |drain_times| drain_times.into_iter().collect::<Result<Vec<_>, _>>(),
+        );
+        let log_failure = |fault: &Fault| {
             warn!(error = %ports::fault::Chain(fault), "the length of the drain is unknown");
         };
-        Ok(lengths.inspect_err(unknown).ok().and_then(|lengths| lengths.into_iter().max()))
+        Ok(drain_times.inspect_err(log_failure).ok().and_then(|drain_times| drain_times.into_iter().max()))
     }
 
     async fn health(&self, target: &Target) -> Result<TargetHealth, Fault> {
-        let per_group = join_all(self.groups.iter().map(|member| self.health_in(member, target))).await;
+        let per_group =
+            join_all(self.groups.iter().map(|group_state| self.health_in(group_state, target))).await;
         let per_group: Vec<(&str, TargetHealth)> = per_group.into_iter().collect::<Result<_, Fault>>()?;
         Ok(combine_health(&per_group))
     }
 
     async fn two_targets_obstacle(&self) -> Result<Option<String>, Fault> {
         for GroupState { group, .. } in &*self.groups {
-            let found = self.describe(group).await?;
-            if let Some(port) = found.health_check_port().filter(|port| *port != "traffic-port") {
+            let target_group = self.describe(group).await?;
+            if let Some(port) = target_group.health_check_port().filter(|port| *port != "traffic-port") {
                 return Ok(Some(format!(
                     "target group {} checks health at port {port}, where one release would answer for the other: set it to traffic-port",
                     group.name
@@ -326,7 +346,10 @@ impl Balancer for TargetGroups {
             None => None,
         };
         first_error(
-            join_all(self.groups.iter().map(|member| self.preflight(member, target, zone.as_deref()))).await,
+            join_all(
+                self.groups.iter().map(|group_state| self.preflight(group_state, target, zone.as_deref())),
+            )
+            .await,
         )
     }
 }
@@ -337,24 +360,24 @@ fn attributes_context(group: &Group) -> String {
 
 /// Warns if NLB connections can outlive the group's drain.
 fn connection_termination_warning(group: &Group, attributes: &BTreeMap<String, String>) -> Option<String> {
-    let ends = attributes.get(TERMINATION).is_some_and(|value| value == "true");
-    (!ends).then(|| {
+    let terminates_connections = attributes.get(TERMINATION_ATTRIBUTE).is_some_and(|value| value == "true");
+    (!terminates_connections).then(|| {
         format!(
             "target group {} lets open connections outlive the drain, and they break when the old release is \
-             stopped: set {TERMINATION} to true",
+             stopped: set {TERMINATION_ATTRIBUTE} to true",
             group.name
         )
     })
 }
 
 /// Returns the first error, if any.
-fn first_error(done: Vec<Result<(), Fault>>) -> Result<(), Fault> {
-    done.into_iter().collect()
+fn first_error(results: Vec<Result<(), Fault>>) -> Result<(), Fault> {
+    results.into_iter().collect()
 }
 
-pub(super) fn health_of(found: &TargetHealthDescription, is_network: bool) -> Health<'_> {
-    let health = found.target_health();
-    let administrative_override = found.administrative_override().and_then(|shift| shift.state());
+pub(super) fn health_of(entry: &TargetHealthDescription, is_network: bool) -> Health<'_> {
+    let health = entry.target_health();
+    let administrative_override = entry.administrative_override().and_then(|shift| shift.state());
     Health {
         state: health.and_then(|health| health.state()).map_or("nothing", |state| state.as_str()),
         reason: health.and_then(|health| health.reason()).map(|reason| reason.as_str()),
@@ -366,6 +389,7 @@ pub(super) fn health_of(found: &TargetHealthDescription, is_network: bool) -> He
 
 /// Formats a target for messages, adding the host name if it differs from the target id.
 fn target_label(target: &Target, description: &TargetDescription) -> String {
-    let (id, port) = (description.id().unwrap_or_default(), description.port().unwrap_or_default());
+    let id = description.id().unwrap_or_default();
+    let port = description.port().unwrap_or_default();
     if id == target.host.as_str() { format!("{id}:{port}") } else { format!("{} ({id}:{port})", target.host) }
 }

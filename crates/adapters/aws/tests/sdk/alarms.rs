@@ -21,13 +21,13 @@ async fn metric_composite_and_log_alarms_have_three_states() {
     let account = TestAccount::new().await;
     let account_id = Settings::default().account;
     for (kind, name) in [("MetricAlarm", "web:p99"), ("CompositeAlarm", "all"), ("LogAlarm", "panics")] {
-        let read_in = async |state: &str| {
+        let read_with_state = async |state: &str| {
             account.control.put_object(kind, name, state.into()).await.expect("set the state");
             read(&account, &account_id, name).await
         };
-        assert_eq!(read_in("OK").await, AlarmReading::Quiet);
-        assert_eq!(read_in("ALARM").await, AlarmReading::Firing);
-        assert_unknown(&read_in("INSUFFICIENT_DATA").await, "insufficient data");
+        assert_eq!(read_with_state("OK").await, AlarmReading::Quiet);
+        assert_eq!(read_with_state("ALARM").await, AlarmReading::Firing);
+        assert_unknown(&read_with_state("INSUFFICIENT_DATA").await, "insufficient data");
     }
     // Only a log alarm needs a second call.
     assert_eq!(account.calls("cloudwatch:DescribeAlarms").await, 3 + 3 + 2 * 3);
@@ -47,7 +47,7 @@ async fn missing_or_unreadable_alarm_is_unknown() {
     ] {
         account
             .control
-            .add_fault(&Fault::of("cloudwatch:DescribeAlarms", fault).calls(1))
+            .add_fault(&Fault::new("cloudwatch:DescribeAlarms", fault).calls(1))
             .await
             .expect("add a fault");
         assert_unknown(&read(&account, &account_id, "p99").await, cause);

@@ -20,7 +20,7 @@ use tokio::{
 };
 
 use crate::{
-    fixture::{REGION, Service, TestAccount, fast_options, target_of, wait_for},
+    fixture::{REGION, Service, TestAccount, balancer_and_target, fast_options, wait_for},
     scaling::call_scaling_group,
 };
 
@@ -29,7 +29,7 @@ struct BalancerFixture {
     balancer: TargetGroups,
     services: [Service; 2],
     targets: [Target; 2],
-    front: SocketAddr,
+    listener_address: SocketAddr,
     request: Mutex<Option<JoinHandle<String>>>,
 }
 
@@ -39,12 +39,12 @@ impl BalancerFixture {
         let first = Service::new(0).await;
         let second = Service::new(first.address.port()).await;
         let ids = [account.instance(first.ip()).await, account.instance(second.ip()).await];
-        let (group, front) = account.group("web", &fast_options(kind)).await;
-        let (balancer, one) = target_of(&account.session(), &[&group], &ids[0], first.address);
+        let (group, listener_address) = account.group("web", &fast_options(kind)).await;
+        let (balancer, one) = balancer_and_target(&account.session(), &[&group], &ids[0], first.address);
         let two = Target { host: ids[1].parse().unwrap(), address: second.address };
         let services = [first, second];
         let targets = [one, two];
-        Self { account, balancer, services, targets, front, request: Mutex::default() }
+        Self { account, balancer, services, targets, listener_address, request: Mutex::default() }
     }
 
     fn service(&self, target: &Target) -> &Service {
@@ -68,18 +68,18 @@ impl Fixture for BalancerFixture {
     }
 
     async fn begin_request(&self, target: &Target) {
-        let front = self.front;
+        let listener_address = self.listener_address;
         let request = tokio::spawn(async move {
-            let mut connection = TcpStream::connect(front).await.expect("reach the load balancer");
-            let text = format!("GET /hold HTTP/1.1\r\nHost: {front}\r\nConnection: close\r\n\r\n");
+            let mut connection = TcpStream::connect(listener_address).await.expect("reach the load balancer");
+            let text = format!("GET /hold HTTP/1.1\r\nHost: {listener_address}\r\nConnection: close\r\n\r\n");
             connection.write_all(text.as_bytes()).await.expect("send");
             let mut answer = String::new();
             let _ = connection.read_to_string(&mut answer).await;
             answer
         });
         *self.request.lock().await = Some(request);
-        let held = self.service(target).held.clone();
-        wait_for_request(&held).await;
+        let in_flight = self.service(target).in_flight.clone();
+        wait_for_request(&in_flight).await;
     }
 
     async fn end_request(&self, target: &Target) {
@@ -95,11 +95,11 @@ impl Fixture for BalancerFixture {
             FaultKind::Transient => Cause::Html,
             FaultKind::Permanent => Cause::Denied,
         };
-        self.account.control.add_fault(&Fault::of("elasticloadbalancing:*", cause).calls(1)).await.unwrap();
+        self.account.control.add_fault(&Fault::new("elasticloadbalancing:*", cause).calls(1)).await.unwrap();
     }
 
     async fn lose_next_answer(&self) {
-        let fault = Fault::of("elasticloadbalancing:*", Cause::LoseAnswer).calls(1);
+        let fault = Fault::new("elasticloadbalancing:*", Cause::LoseAnswer).calls(1);
         self.account.control.add_fault(&fault).await.unwrap();
     }
 
@@ -119,9 +119,9 @@ async fn targets_by_address_obey_the_contract() {
 }
 
 /// Waits until the stub service has received the request.
-async fn wait_for_request(held: &AtomicU32) {
+async fn wait_for_request(in_flight: &AtomicU32) {
     for _ in 0..1_000 {
-        if held.load(Ordering::Acquire) == 1 {
+        if in_flight.load(Ordering::Acquire) == 1 {
             return;
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -141,19 +141,24 @@ async fn health_combines_all_target_groups() {
     let id = account.instance(service.ip()).await;
     let (http, _) = account.group("http", &fast_options(TargetType::Instance)).await;
     let (tls, _) = account.group("tls", &fast_options(TargetType::Ip)).await;
-    let (balancer, target) = target_of(&account.session(), &[&http, &tls], &id, service.address);
+    let (balancer, target) = balancer_and_target(&account.session(), &[&http, &tls], &id, service.address);
     balancer.check(&target).await.expect("preflight should pass");
     balancer.join(&target).await.expect("join");
     wait_for_health(&balancer, &target, TargetHealth::InService).await;
-    let own = |group: &GroupView| target_of(&account.session(), &[group], &id, service.address).0;
-    own(&tls).leave(&target).await.expect("leave one of them");
+    let balancer_for =
+        |group: &GroupView| balancer_and_target(&account.session(), &[group], &id, service.address).0;
+    balancer_for(&tls).leave(&target).await.expect("leave the TLS group only");
     assert_eq!(
         balancer.health(&target).await.unwrap(),
         TargetHealth::Initial,
-        "one of them still sends requests"
+        "the HTTP group still sends requests"
     );
-    wait_for_health(&own(&tls), &target, TargetHealth::Absent).await;
-    assert_eq!(balancer.health(&target).await.unwrap(), TargetHealth::Initial, "gone from one only");
+    wait_for_health(&balancer_for(&tls), &target, TargetHealth::Absent).await;
+    assert_eq!(
+        balancer.health(&target).await.unwrap(),
+        TargetHealth::Initial,
+        "the target is still in the HTTP group"
+    );
     balancer.leave(&target).await.expect("leave");
     wait_for_health(&balancer, &target, TargetHealth::Absent).await;
 }
@@ -176,8 +181,8 @@ async fn service_instances_are_separate_targets() {
     }
     let ports = async || {
         let targets = account.control.targets("web").await.unwrap();
-        let draining = targets.iter().filter(|target| target.state != "draining");
-        draining.map(|target| target.port).collect::<Vec<_>>()
+        let registered = targets.iter().filter(|target| target.state != "draining");
+        registered.map(|target| target.port).collect::<Vec<_>>()
     };
     assert_eq!(ports().await, [9000, 9001, 9002]);
     balancer.leave(&target(1)).await.expect("leave");
@@ -190,14 +195,14 @@ async fn health_reports_dropped_and_stopped_targets() {
     let service = Service::new(0).await;
     let id = account.instance(service.ip()).await;
     let (group, _) = account.group("web", &fast_options(TargetType::Instance)).await;
-    let (balancer, target) = target_of(&account.session(), &[&group], &id, service.address);
+    let (balancer, target) = balancer_and_target(&account.session(), &[&group], &id, service.address);
     balancer.join(&target).await.expect("join");
     wait_for_health(&balancer, &target, TargetHealth::InService).await;
     account.control.drop_target("web", &id, service.address.port()).await.unwrap();
     wait_for_health(&balancer, &target, TargetHealth::Absent).await;
     balancer.join(&target).await.expect("join");
     wait_for_health(&balancer, &target, TargetHealth::InService).await;
-    account.control.act(&id, fakeaws::Act::Stop).await.unwrap();
+    account.control.act(&id, fakeaws::InstanceAction::Stop).await.unwrap();
     wait_for("the target to be reported as stopped", async || {
         let health = balancer.health(&target).await.expect("query health");
         matches!(health, TargetHealth::Unused { reason } if reason.contains("Target.InvalidState"))
@@ -213,8 +218,8 @@ async fn session_calls_share_one_rate_limit() {
     let (group, _) = account.group("web", &fast_options(TargetType::Instance)).await;
     // Use the production rate limit.
     let session = aws::Session::new(account.config());
-    let (one, target) = target_of(&session, &[&group], &id, service.address);
-    let (two, _) = target_of(&session, &[&group], &id, service.address);
+    let (one, target) = balancer_and_target(&session, &[&group], &id, service.address);
+    let (two, _) = balancer_and_target(&session, &[&group], &id, service.address);
     let started = std::time::Instant::now();
     let mut rejected = 0;
     while started.elapsed() < Duration::from_secs(3) {
@@ -238,9 +243,11 @@ async fn api_calls_match_the_policy() {
     let id = account.instance(service.ip()).await;
     let (group, _) = account.group("web", &fast_options(TargetType::Instance)).await;
     let metadata = account.control.open_metadata(&id, ([127, 0, 0, 1], 0).into()).await.expect("metadata");
-    let session =
-        account.session().on_instance_of(&format!("http://{metadata}")).expect("address should be valid");
-    let (balancer, target) = target_of(&session, &[&group], &id, service.address);
+    let session = account
+        .session()
+        .with_metadata_endpoint(&format!("http://{metadata}"))
+        .expect("address should be valid");
+    let (balancer, target) = balancer_and_target(&session, &[&group], &id, service.address);
     balancer.check(&target).await.expect("check");
     balancer.join(&target).await.expect("join");
     balancer.health(&target).await.expect("query health");
@@ -280,7 +287,7 @@ async fn sweep_removes_only_unhealthy_orphaned_targets() {
     let (group, _) = account.group("web", &fast_options(TargetType::Ip)).await;
     for service in [&alive, &dead, &other] {
         account.instance(service.ip()).await;
-        let (balancer, target) = target_of(&account.session(), &[&group], "h1", service.address);
+        let (balancer, target) = balancer_and_target(&account.session(), &[&group], "h1", service.address);
         balancer.join(&target).await.expect("join");
         wait_for_health(&balancer, &target, TargetHealth::InService).await;
     }
@@ -294,12 +301,12 @@ async fn sweep_removes_only_unhealthy_orphaned_targets() {
     for service in [&dead, &other] {
         wait_for("the target to be unhealthy", async || state(service).await == "unhealthy").await;
     }
-    let gone = [alive.address.ip(), dead.address.ip()].into();
+    let orphaned_ips = [alive.address.ip(), dead.address.ip()].into();
     for port in [alive.address.port(), dead.address.port()] {
         let target_group = Group { arn: group.arn.clone(), name: group.name.clone(), port };
-        let swept = account.session().sweep(REGION, &target_group, &gone).await.expect("sweep");
+        let swept = account.session().sweep(REGION, &target_group, &orphaned_ips).await.expect("sweep");
         assert!(swept.deregistered.iter().all(|target| *target == dead.address.to_string()), "{swept:?}");
-        assert!(swept.left.iter().all(|target| *target == alive.address.to_string()), "{swept:?}");
+        assert!(swept.remaining.iter().all(|target| *target == alive.address.to_string()), "{swept:?}");
     }
     wait_for("the dead target to be removed", async || state(&dead).await == "gone").await;
     assert_eq!((state(&alive).await.as_str(), state(&other).await.as_str()), ("healthy", "unhealthy"));
@@ -308,7 +315,7 @@ async fn sweep_removes_only_unhealthy_orphaned_targets() {
     let target_group = Group { arn: group.arn.clone(), name: group.name.clone(), port: other.address.port() };
     let swept =
         account.session().sweep(REGION, &target_group, &[other.address.ip()].into()).await.expect("sweep");
-    assert_eq!((swept.deregistered, swept.left), (vec![], vec![other.address.to_string()]));
+    assert_eq!((swept.deregistered, swept.remaining), (vec![], vec![other.address.to_string()]));
 }
 
 #[tokio::test]
@@ -321,7 +328,7 @@ async fn leave_returns_longest_known_drain_time() {
     let longer =
         GroupOptions { deregistration_delay: Duration::from_secs(7), ..fast_options(TargetType::Instance) };
     let (long, _) = account.group("long", &longer).await;
-    let (balancer, target) = target_of(&account.session(), &[&short, &long], &id, service.address);
+    let (balancer, target) = balancer_and_target(&account.session(), &[&short, &long], &id, service.address);
     balancer.join(&target).await.expect("join");
     let all = [0, 1, 2, 3].map(|_| balancer.leave(&target));
     for delay in futures_util::future::join_all(all).await {
@@ -330,9 +337,10 @@ async fn leave_returns_longest_known_drain_time() {
     assert_eq!(account.calls(GET_ATTRIBUTES).await, 2, "one call per group");
     // Deregistration succeeds promptly even if the delay cannot be read.
     for cause in [Cause::Error, Cause::Denied, Cause::Slow { ms: 60_000 }] {
-        let (balancer, target) = target_of(&account.session(), &[&short, &long], &id, service.address);
+        let (balancer, target) =
+            balancer_and_target(&account.session(), &[&short, &long], &id, service.address);
         balancer.join(&target).await.expect("join");
-        account.control.add_fault(&Fault::of(GET_ATTRIBUTES, cause)).await.unwrap();
+        account.control.add_fault(&Fault::new(GET_ATTRIBUTES, cause)).await.unwrap();
         assert_eq!(balancer.leave(&target).await.expect("leave despite the fault"), None, "{cause:?}");
         assert_eq!(
             balancer.health(&target).await.expect("query health"),

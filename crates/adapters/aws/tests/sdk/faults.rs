@@ -7,7 +7,7 @@ use aws_config::{BehaviorVersion, Region, SdkConfig};
 use fakeaws::{Fault, FaultKind as Cause, TargetType};
 use ports::{Balancer as _, Fault as PortFault, FaultKind, TargetHealth, fault::Chain};
 
-use crate::fixture::{REGION, Service, TestAccount, fast_options, target_of};
+use crate::fixture::{REGION, Service, TestAccount, balancer_and_target, fast_options};
 
 /// Injects `cause` into a registration and returns the resulting fault.
 async fn registration_fault(cause: Cause) -> PortFault {
@@ -15,17 +15,17 @@ async fn registration_fault(cause: Cause) -> PortFault {
     let service = Service::new(0).await;
     let id = account.instance(service.ip()).await;
     let (group, _) = account.group("web", &fast_options(TargetType::Instance)).await;
-    let (balancer, target) = target_of(&account.session(), &[&group], &id, service.address);
+    let (balancer, target) = balancer_and_target(&account.session(), &[&group], &id, service.address);
     let action = "elasticloadbalancing:RegisterTargets";
-    account.control.add_fault(&Fault::of(action, cause)).await.unwrap();
+    account.control.add_fault(&Fault::new(action, cause)).await.unwrap();
     let fault = balancer.join(&target).await.expect_err("injected fault");
     let attempted = format!("register {id}:{} with target group web", service.address.port());
     assert_eq!(fault.attempted, attempted);
     assert_eq!(account.calls(action).await, 1, "the adapter must not retry");
     account.control.clear_faults().await.unwrap();
     let health = balancer.health(&target).await.expect("query health");
-    let done = matches!(cause, Cause::LoseAnswer | Cause::CutAnswer);
-    assert_eq!(health != TargetHealth::Absent, done, "{cause:?}: {health:?}");
+    let took_effect = matches!(cause, Cause::LoseAnswer | Cause::CutAnswer);
+    assert_eq!(health != TargetHealth::Absent, took_effect, "{cause:?}: {health:?}");
     balancer.join(&target).await.expect("retry join");
     fault
 }
@@ -69,9 +69,9 @@ async fn stale_response_is_passed_through() {
     let service = Service::new(0).await;
     let id = account.instance(service.ip()).await;
     let (group, _) = account.group("web", &fast_options(TargetType::Instance)).await;
-    let (balancer, target) = target_of(&account.session(), &[&group], &id, service.address);
+    let (balancer, target) = balancer_and_target(&account.session(), &[&group], &id, service.address);
     assert_eq!(balancer.health(&target).await.unwrap(), TargetHealth::Absent);
-    let stale = Fault::of("elasticloadbalancing:DescribeTargetHealth", Cause::Stale { ms: 60_000 });
+    let stale = Fault::new("elasticloadbalancing:DescribeTargetHealth", Cause::Stale { ms: 60_000 });
     balancer.join(&target).await.expect("join");
     account.control.add_fault(&stale).await.unwrap();
     // The stale response predates the group or the target. The adapter passes it on unchanged.
@@ -92,7 +92,7 @@ async fn missing_credentials_error_suggests_a_role() {
         .endpoint_url(account.server.api_url())
         .credentials_provider(aws_credential_types::provider::SharedCredentialsProvider::new(NoCredentials))
         .build();
-    let (balancer, target) = target_of(&Session::new(config), &[&group], "h1", service.address);
+    let (balancer, target) = balancer_and_target(&Session::new(config), &[&group], "h1", service.address);
     let fault = balancer.health(&target).await.expect_err("no credentials");
     assert_eq!(fault.kind, FaultKind::Transient, "a role may be attached later");
     let message = Chain(&fault).to_string();
@@ -122,7 +122,7 @@ async fn refused_connection_is_transient() {
     let (group, _) = account.group("web", &fast_options(TargetType::Ip)).await;
     let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let config = account.config().into_builder().endpoint_url(format!("http://{closed}")).build();
-    let (balancer, target) = target_of(&Session::new(config), &[&group], "h1", service.address);
+    let (balancer, target) = balancer_and_target(&Session::new(config), &[&group], "h1", service.address);
     let started = std::time::Instant::now();
     let fault = balancer.health(&target).await.expect_err("closed port");
     assert_eq!(fault.kind, FaultKind::Transient);

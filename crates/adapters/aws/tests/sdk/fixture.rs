@@ -13,7 +13,7 @@ use aws::{Group, Session, TargetGroups, rate_limit::Bucket};
 use aws_config::{BehaviorVersion, Region, SdkConfig};
 use aws_credential_types::{Credentials, provider::SharedCredentialsProvider};
 use fakeaws::{
-    CheckBy, Control, GroupOptions, GroupView, NewBalancer, NewInstance, NewListener, Options, Server,
+    CheckProtocol, Control, GroupOptions, GroupView, NewBalancer, NewInstance, NewListener, Options, Server,
     Settings, TargetType,
 };
 use ports::Target;
@@ -97,7 +97,8 @@ impl TestAccount {
 pub(crate) struct Service {
     pub(crate) address: SocketAddr,
     pub(crate) healthy: Arc<AtomicBool>,
-    pub(crate) held: Arc<AtomicU32>,
+    pub(crate) in_flight: Arc<AtomicU32>,
+    /// Lets a pending request for `/hold` finish.
     pub(crate) release: Arc<Notify>,
 }
 
@@ -108,13 +109,17 @@ impl Service {
         let listener = TcpListener::bind(address).await.expect("bind a service");
         let address = listener.local_addr().expect("local address");
         let healthy = Arc::new(AtomicBool::new(true));
-        let held = Arc::new(AtomicU32::new(0));
+        let in_flight = Arc::new(AtomicU32::new(0));
         let release = Arc::new(Notify::new());
-        let service =
-            Self { address, healthy: healthy.clone(), held: held.clone(), release: release.clone() };
+        let service = Self {
+            address,
+            healthy: healthy.clone(),
+            in_flight: in_flight.clone(),
+            release: release.clone(),
+        };
         tokio::spawn(async move {
             while let Ok((connection, _)) = listener.accept().await {
-                tokio::spawn(answer(connection, healthy.clone(), held.clone(), release.clone()));
+                tokio::spawn(respond(connection, healthy.clone(), in_flight.clone(), release.clone()));
             }
         });
         service
@@ -128,10 +133,10 @@ impl Service {
     }
 }
 
-async fn answer(
+async fn respond(
     mut connection: TcpStream,
     healthy: Arc<AtomicBool>,
-    held: Arc<AtomicU32>,
+    in_flight: Arc<AtomicU32>,
     release: Arc<Notify>,
 ) {
     let mut head = Vec::new();
@@ -143,9 +148,9 @@ async fn answer(
         }
     }
     if head.starts_with(b"GET /hold ") {
-        held.fetch_add(1, Ordering::AcqRel);
+        in_flight.fetch_add(1, Ordering::AcqRel);
         release.notified().await;
-        held.fetch_sub(1, Ordering::AcqRel);
+        in_flight.fetch_sub(1, Ordering::AcqRel);
     }
     let status = if healthy.load(Ordering::Acquire) { "200 OK" } else { "503 Service Unavailable" };
     let text = format!("HTTP/1.1 {status}\r\nContent-Length: 2\r\nConnection: close\r\n\r\nok");
@@ -162,10 +167,10 @@ pub(crate) fn unique_ip() -> Ipv4Addr {
 }
 
 /// Polls until the condition holds. Panics after [`DEADLINE`].
-pub(crate) async fn wait_for(what: &str, mut condition: impl AsyncFnMut() -> bool) {
+pub(crate) async fn wait_for(description: &str, mut condition: impl AsyncFnMut() -> bool) {
     let until = Instant::now() + DEADLINE;
     while !condition().await {
-        assert!(Instant::now() < until, "deadline has elapsed: waited {DEADLINE:?} for {what}");
+        assert!(Instant::now() < until, "deadline has elapsed: waited {DEADLINE:?} for {description}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -174,7 +179,7 @@ pub(crate) async fn wait_for(what: &str, mut condition: impl AsyncFnMut() -> boo
 pub(crate) fn fast_options(target_type: TargetType) -> GroupOptions {
     GroupOptions {
         target_type,
-        check_by: CheckBy::Http,
+        check_by: CheckProtocol::Http,
         health_interval: Duration::from_millis(30),
         deregistration_delay: Duration::from_millis(600),
         ..GroupOptions::default()
@@ -182,14 +187,14 @@ pub(crate) fn fast_options(target_type: TargetType) -> GroupOptions {
 }
 
 /// A balancer for `groups`, and the target for `host`.
-pub(crate) fn target_of(
+pub(crate) fn balancer_and_target(
     session: &Session,
     groups: &[&GroupView],
     host: &str,
     service: SocketAddr,
 ) -> (TargetGroups, Target) {
-    let of =
+    let to_group =
         |group: &&GroupView| Group { arn: group.arn.clone(), name: group.name.clone(), port: service.port() };
-    let balancer = session.target_groups(REGION, groups.iter().map(of).collect(), service.port());
+    let balancer = session.target_groups(REGION, groups.iter().map(to_group).collect(), service.port());
     (balancer, Target { host: host.parse().expect("name should be valid"), address: service })
 }

@@ -8,7 +8,7 @@ use fakeaws::{Fault, FaultKind as Cause, GroupOptions, GroupView, Settings, Targ
 use futures_util::future::join_all;
 use ports::{Balancer as _, Fault as PortFault, FaultKind, Target, TargetHealth};
 
-use crate::fixture::{REGION, Service, TestAccount, fast_options, target_of, wait_for};
+use crate::fixture::{REGION, Service, TestAccount, balancer_and_target, fast_options, wait_for};
 
 const HEALTH: &str = "elasticloadbalancing:DescribeTargetHealth";
 /// Maximum age of a cached result for a steady host.
@@ -21,7 +21,7 @@ async fn cached_health(
     age: Duration,
 ) -> Result<TargetHealth, PortFault> {
     let group = Group { arn: group.arn.clone(), name: group.name.clone(), port: 0 };
-    health_cache.of(REGION, &group, target, age).await.map(|(health, _)| health)
+    health_cache.get(REGION, &group, target, age).await.map(|(health, _)| health)
 }
 
 /// Registers 100 targets on one IP address. Only the first one responds.
@@ -50,7 +50,7 @@ async fn hundred_steady_hosts_share_one_call() {
     let (group, _) = account.group("web", &slow).await;
     let targets = register_hundred(&account, &group, service.address).await;
     let session = account.session();
-    let (balancer, first) = target_of(&session, &[&group], "h0", service.address);
+    let (balancer, first) = balancer_and_target(&session, &[&group], "h0", service.address);
     wait_for("the first target to be healthy", async || {
         balancer.health(&first).await.expect("query health") == TargetHealth::InService
     })
@@ -77,29 +77,29 @@ async fn cached_health_matches_direct_query() {
     let id = account.instance(service.ip()).await;
     let (group, _) = account.group("web", &fast_options(TargetType::Instance)).await;
     let session = account.session();
-    let (balancer, target) = target_of(&session, &[&group], &id, service.address);
+    let (balancer, target) = balancer_and_target(&session, &[&group], &id, service.address);
     let health_cache = session.health_cache();
-    let both = async || {
-        let own = balancer.health(&target).await.expect("direct query");
+    let compare_health = async || {
+        let direct = balancer.health(&target).await.expect("direct query");
         let cached =
             cached_health(&health_cache, &group, &target, Duration::ZERO).await.expect("cached query");
-        assert_eq!(cached, own);
-        own
+        assert_eq!(cached, direct);
+        direct
     };
-    assert_eq!(both().await, TargetHealth::Absent);
+    assert_eq!(compare_health().await, TargetHealth::Absent);
     balancer.join(&target).await.expect("join");
     wait_for("the target to be in service", async || {
         balancer.health(&target).await.expect("query health") == TargetHealth::InService
     })
     .await;
-    assert_eq!(both().await, TargetHealth::InService);
+    assert_eq!(compare_health().await, TargetHealth::InService);
     let shifted_zones = vec![format!("{REGION}a")];
     let shifted = GroupOptions { shifted_zones, ..fast_options(TargetType::Instance) };
     account.control.put_group("web", &shifted).await.expect("start a zonal shift");
-    let health = both().await;
+    let health = compare_health().await;
     assert_eq!(health, TargetHealth::Unused { reason: "healthy: zonal_shift_active".into() });
     account.control.detach("web").await.expect("detach the listener");
-    let health = both().await;
+    let health = compare_health().await;
     assert!(matches!(&health, TargetHealth::Unused { reason } if reason.contains("Target.NotInUse")));
     let other = Target { host: "h1".parse().expect("name should be valid"), ..target.clone() };
     let fault = cached_health(&health_cache, &group, &other, MAX_AGE).await.expect_err("not an instance id");
@@ -111,9 +111,9 @@ async fn throttled_call_is_not_repeated_per_host() {
     let account = TestAccount::new().await;
     let service = Service::new(0).await;
     let (group, _) = account.group("web", &fast_options(TargetType::Ip)).await;
-    account.control.add_fault(&Fault::of(HEALTH, Cause::Throttle)).await.unwrap();
+    account.control.add_fault(&Fault::new(HEALTH, Cause::Throttle)).await.unwrap();
     let health_cache = account.session().health_cache();
-    let (_, target) = target_of(&account.session(), &[&group], "h1", service.address);
+    let (_, target) = balancer_and_target(&account.session(), &[&group], "h1", service.address);
     for cached in join_all((0..50).map(|_| cached_health(&health_cache, &group, &target, MAX_AGE))).await {
         assert_eq!(cached.expect_err("throttled").kind, FaultKind::Throttled);
     }

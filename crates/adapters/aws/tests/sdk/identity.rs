@@ -30,9 +30,9 @@ async fn identity_is_read_from_metadata() {
         (found.region.as_deref(), found.zone.as_deref()),
         (Some("eu-central-1"), Some("eu-central-1b"))
     );
-    assert_eq!(found.addresses.of(AddressKind::PrivateIpv4), Some("10.0.0.7".parse().unwrap()));
-    assert_eq!(found.addresses.of(AddressKind::PublicIpv4), None, "instance should have no public address");
-    assert_eq!(found.addresses.of(AddressKind::Ipv6), Some("fd00::7".parse().unwrap()));
+    assert_eq!(found.addresses.get(AddressKind::PrivateIpv4), Some("10.0.0.7".parse().unwrap()));
+    assert_eq!(found.addresses.get(AddressKind::PublicIpv4), None, "instance should have no public address");
+    assert_eq!(found.addresses.get(AddressKind::Ipv6), Some("fd00::7".parse().unwrap()));
     assert_eq!(found.tags.unwrap().get("Name").map(String::as_str), Some("web 1"));
 }
 
@@ -45,7 +45,7 @@ async fn tags_are_unknown_unless_in_metadata() {
 #[tokio::test]
 async fn metadata_errors_suggest_a_fix() {
     let (account, _, metadata) = launch_instance(NewInstance::default()).await;
-    account.control.add_fault(&Fault::of("imds:*", FaultKind::Denied)).await.unwrap();
+    account.control.add_fault(&Fault::new("imds:*", FaultKind::Denied)).await.unwrap();
     let error = identity(Some(&metadata)).await.expect_err("request should be denied");
     assert!(matches!(error, IdentityError::Refused { .. }), "{error:?}");
     assert!(error.to_string().contains("modify-instance-metadata-options"), "{error}");

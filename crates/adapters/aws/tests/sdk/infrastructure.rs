@@ -19,7 +19,7 @@ use fakeaws::{
 };
 use ports::{Balancer as _, FaultKind, TargetHealth, fault::Chain};
 
-use crate::fixture::{REGION, Service, TestAccount, fast_options, target_of, wait_for};
+use crate::fixture::{REGION, Service, TestAccount, balancer_and_target, fast_options, wait_for};
 
 #[tokio::test]
 async fn target_without_traffic_is_unused() {
@@ -27,7 +27,7 @@ async fn target_without_traffic_is_unused() {
     let service = Service::new(0).await;
     let id = account.instance(service.ip()).await;
     let (group, _) = account.group("web", &fast_options(TargetType::Instance)).await;
-    let (balancer, target) = target_of(&account.session(), &[&group], &id, service.address);
+    let (balancer, target) = balancer_and_target(&account.session(), &[&group], &id, service.address);
     balancer.join(&target).await.expect("join");
     let health = async || balancer.health(&target).await.expect("query health");
     wait_for("the target to be in service", async || health().await == TargetHealth::InService).await;
@@ -44,8 +44,11 @@ async fn target_without_traffic_is_unused() {
     assert_eq!(health().await, TargetHealth::InService);
 
     account.control.detach("web").await.expect("detach the listener");
-    let now = health().await;
-    assert!(matches!(&now, TargetHealth::Unused { reason } if reason.contains("Target.NotInUse")), "{now:?}");
+    let detached = health().await;
+    assert!(
+        matches!(&detached, TargetHealth::Unused { reason } if reason.contains("Target.NotInUse")),
+        "{detached:?}"
+    );
 }
 
 #[tokio::test]
@@ -59,6 +62,7 @@ async fn reregistration_keeps_target_attributes() {
 async fn check_reregistration(restarted: bool) {
     let account = TestAccount::new().await;
     let service = Service::new(0).await;
+    // The targets of this group are outside its VPC.
     let outside = GroupOptions { outside: true, ..fast_options(TargetType::Ip) };
     let (group, _) = account.group("web", &outside).await;
     let client = Client::new(&account.config());
@@ -70,16 +74,18 @@ async fn check_reregistration(restarted: bool) {
     let call = client.register_targets().target_group_arn(&group.arn).targets(by_hand.build());
     call.send().await.expect("register it by hand");
 
-    let (balancer, target) = target_of(&account.session(), &[&group], "h1", service.address);
+    let (balancer, target) = balancer_and_target(&account.session(), &[&group], "h1", service.address);
     balancer.check(&target).await.expect("preflight should pass");
-    let before = SavedState { left: None, targets: balancer.registered(&target).await };
+    let saved = SavedState { deregistered_ago: None, targets: balancer.registered(&target).await };
     balancer.leave(&target).await.expect("leave");
     wait_for("the target to be removed", async || {
         balancer.health(&target).await.expect("query") == TargetHealth::Absent
     })
     .await;
-    let next = || target_of(&account.session(), &[&group], "h1", service.address).0.with_saved_state(&before);
-    let balancer = if restarted { next() } else { balancer };
+    let restart = || {
+        balancer_and_target(&account.session(), &[&group], "h1", service.address).0.with_saved_state(&saved)
+    };
+    let balancer = if restarted { restart() } else { balancer };
     balancer.join(&target).await.expect("join with the saved zone");
     let answer = client.describe_target_health().target_group_arn(&group.arn).send().await.expect("query");
     let found = answer.target_health_descriptions()[0].target().expect("missing target");
@@ -87,7 +93,7 @@ async fn check_reregistration(restarted: bool) {
 }
 
 /// A group behind an NLB.
-async fn behind_nlb(account: &TestAccount) -> GroupView {
+async fn nlb_group(account: &TestAccount) -> GroupView {
     let group =
         account.control.put_group("web", &fast_options(TargetType::Instance)).await.expect("make a group");
     let balancer =
@@ -104,20 +110,28 @@ async fn nlb_drain_survives_agent_restart() {
     let account = TestAccount::new().await;
     let service = Service::new(0).await;
     let id = account.instance(service.ip()).await;
-    let group = behind_nlb(&account).await;
-    for (left, expected) in [
+    let group = nlb_group(&account).await;
+    for (deregistered_ago, expected) in [
         (None, TargetHealth::Absent),
         (Some(Duration::ZERO), TargetHealth::Draining),
         (Some(drain), TargetHealth::Absent),
     ] {
-        let (balancer, target) = target_of(&account.session(), &[&group], &id, service.address);
-        let before = SavedState { left, targets: vec![] };
-        let balancer = balancer.with_network_drain(drain).with_saved_state(&before);
-        assert_eq!(balancer.health(&target).await.expect("query health"), expected, "left {left:?} ago");
-        if left.is_some() {
+        let (balancer, target) = balancer_and_target(&account.session(), &[&group], &id, service.address);
+        let saved = SavedState { deregistered_ago, targets: vec![] };
+        let balancer = balancer.with_network_drain(drain).with_saved_state(&saved);
+        assert_eq!(
+            balancer.health(&target).await.expect("query health"),
+            expected,
+            "left {deregistered_ago:?} ago"
+        );
+        if deregistered_ago.is_some() {
             // An agent that resumes a change deregisters the target again.
             balancer.leave(&target).await.expect("leave");
-            assert_eq!(balancer.health(&target).await.expect("query health"), expected, "left {left:?} ago");
+            assert_eq!(
+                balancer.health(&target).await.expect("query health"),
+                expected,
+                "left {deregistered_ago:?} ago"
+            );
         }
     }
 }
@@ -128,8 +142,8 @@ async fn nlb_drain_outlasts_deregistration_delay() {
     let account = TestAccount::new().await;
     let service = Service::new(0).await;
     let id = account.instance(service.ip()).await;
-    let group = behind_nlb(&account).await;
-    let (balancer, target) = target_of(&account.session(), &[&group], &id, service.address);
+    let group = nlb_group(&account).await;
+    let (balancer, target) = balancer_and_target(&account.session(), &[&group], &id, service.address);
     let balancer = balancer.with_network_drain(drain);
     let warnings = balancer.warnings().await;
     assert!(
@@ -176,8 +190,8 @@ async fn invalid_credentials_are_refreshed_once() {
     let counter = CountingProvider::default();
     let provider = SharedCredentialsProvider::new(counter.clone());
     let config = account.config().into_builder().credentials_provider(provider).build();
-    let (balancer, target) = target_of(&Session::new(config), &[&group], "h1", service.address);
-    account.control.add_fault(&Fault::of("elasticloadbalancing:*", Cause::Invalid).calls(3)).await.unwrap();
+    let (balancer, target) = balancer_and_target(&Session::new(config), &[&group], "h1", service.address);
+    account.control.add_fault(&Fault::new("elasticloadbalancing:*", Cause::Invalid).calls(3)).await.unwrap();
     for expected_calls in [1, 2, 2] {
         let fault = balancer.health(&target).await.expect_err("credentials should be invalid");
         assert!(fault.source.to_string().starts_with("the credentials are invalid"), "{}", Chain(&fault));

@@ -3,9 +3,9 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use aws::{AddressKind, Ec2Inventory, Fleet};
-use fakeaws::{Act, Fault, FaultKind, NewInstance};
+use fakeaws::{Fault, FaultKind, InstanceAction, NewInstance};
 use model::HostId;
-use ports::{FaultKind as Kind, Inventory as _, Listed, ListedState};
+use ports::{FaultKind as Kind, Inventory as _, ListedHost, ListedState};
 
 use crate::fixture::{REGION, TAG, TestAccount, unique_ip, wait_for};
 
@@ -18,13 +18,13 @@ fn inventory(account: &TestAccount, address: AddressKind) -> Ec2Inventory {
     inventory
 }
 
-fn names(listed: &[Listed]) -> BTreeSet<(String, ListedState)> {
+fn host_states(listed: &[ListedHost]) -> BTreeSet<(String, ListedState)> {
     listed.iter().map(|listed| (listed.host.to_string(), listed.state)).collect()
 }
 
-async fn wait_for_list(inventory: &Ec2Inventory, what: &str, wanted: &[(&str, ListedState)]) {
+async fn wait_for_list(inventory: &Ec2Inventory, description: &str, wanted: &[(&str, ListedState)]) {
     let wanted: BTreeSet<_> = wanted.iter().map(|(host, state)| ((*host).to_owned(), *state)).collect();
-    wait_for(what, async || names(&inventory.list().await.expect("list")) == wanted).await;
+    wait_for(description, async || host_states(&inventory.list().await.expect("list")) == wanted).await;
 }
 
 #[tokio::test]
@@ -71,12 +71,12 @@ async fn termination_is_permanent_but_stop_is_not() {
     let present = ListedState::Present;
     let terminated = ListedState::Terminated;
     wait_for_list(&inventory, "both", &[(&gone, present), (&stopped, present)]).await;
-    account.control.act(&stopped, Act::Stop).await.unwrap();
+    account.control.act(&stopped, InstanceAction::Stop).await.unwrap();
     wait_for_list(&inventory, "the stopped instance to be unlisted", &[(&gone, present)]).await;
-    account.control.act(&gone, Act::Terminate).await.unwrap();
+    account.control.act(&gone, InstanceAction::Terminate).await.unwrap();
     wait_for_list(&inventory, "the termination", &[(&gone, terminated)]).await;
-    account.control.act(&gone, Act::Forget).await.unwrap();
-    account.control.act(&stopped, Act::Start).await.unwrap();
+    account.control.act(&gone, InstanceAction::Forget).await.unwrap();
+    account.control.act(&stopped, InstanceAction::Start).await.unwrap();
     wait_for_list(&inventory, "the stopped one to be back", &[(&gone, terminated), (&stopped, present)])
         .await;
 }
@@ -89,7 +89,7 @@ async fn termination_is_detected_after_tag_removal() {
     for id in [&gone, &untagged] {
         account.control.set_tags(id, &[].into()).await.unwrap();
     }
-    account.control.act(&gone, Act::Terminate).await.unwrap();
+    account.control.act(&gone, InstanceAction::Terminate).await.unwrap();
     let inventory = inventory(&account, AddressKind::PrivateIpv4);
     assert_eq!(inventory.list().await.expect("list"), []);
     let hosts: BTreeSet<HostId> =
@@ -110,14 +110,14 @@ async fn failed_poll_keeps_previous_listing() {
     wait_for_list(&inventory, "the host", &[(&id, ListedState::Present)]).await;
     for kind in [FaultKind::Throttle, FaultKind::Html, FaultKind::CutAnswer, FaultKind::LoseAnswer] {
         account.control.reset_calls().await.unwrap();
-        account.control.add_fault(&Fault::of("ec2:*", kind).calls(1)).await.unwrap();
+        account.control.add_fault(&Fault::new("ec2:*", kind).calls(1)).await.unwrap();
         wait_for(&format!("{kind:?} to be injected"), async || {
-            assert_eq!(names(&inventory.list().await.expect("cached listing")).len(), 1, "{kind:?}");
+            assert_eq!(host_states(&inventory.list().await.expect("cached listing")).len(), 1, "{kind:?}");
             account.control.faults().await.unwrap().is_empty()
         })
         .await;
     }
-    assert_eq!(names(&inventory.list().await.expect("list")).len(), 1);
+    assert_eq!(host_states(&inventory.list().await.expect("list")).len(), 1);
 }
 
 #[tokio::test]
@@ -130,15 +130,15 @@ async fn termination_is_detected_during_zone_outage() {
     let present = ListedState::Present;
     let terminated = ListedState::Terminated;
     wait_for_list(&inventory, "both", &[(&impaired, present), (&gone, present)]).await;
-    account.control.disrupt(&[&zones[0]]).await.unwrap();
-    account.control.act(&gone, Act::Terminate).await.unwrap();
+    account.control.set_disrupted_zones(&[&zones[0]]).await.unwrap();
+    account.control.act(&gone, InstanceAction::Terminate).await.unwrap();
     wait_for_list(&inventory, "the termination", &[(&impaired, present), (&gone, terminated)]).await;
 }
 
 #[tokio::test]
 async fn first_poll_failure_is_reported() {
     let account = TestAccount::new().await;
-    account.control.add_fault(&Fault::of("ec2:*", FaultKind::Denied)).await.unwrap();
+    account.control.add_fault(&Fault::new("ec2:*", FaultKind::Denied)).await.unwrap();
     let inventory = inventory(&account, AddressKind::PrivateIpv4);
     let fault = inventory.list().await.expect_err("access denied");
     assert_eq!(fault.kind, Kind::Permanent);
@@ -178,11 +178,11 @@ async fn listing_uses_configured_address_kind() {
         ..NewInstance::default()
     };
     account.control.launch(&new).await.unwrap();
-    let by = async |kind| {
+    let addresses = async |kind| {
         let listed = inventory(&account, kind).list().await.expect("list");
         listed.into_iter().map(|listed| listed.address.ip()).collect::<Vec<_>>()
     };
-    assert_eq!(by(AddressKind::PublicIpv4).await, [std::net::IpAddr::V4(public)]);
-    assert_eq!(by(AddressKind::Ipv6).await, [std::net::IpAddr::V6(ipv6)]);
-    assert_eq!(by(AddressKind::PrivateIpv4).await.len(), 2);
+    assert_eq!(addresses(AddressKind::PublicIpv4).await, [std::net::IpAddr::V4(public)]);
+    assert_eq!(addresses(AddressKind::Ipv6).await, [std::net::IpAddr::V6(ipv6)]);
+    assert_eq!(addresses(AddressKind::PrivateIpv4).await.len(), 2);
 }

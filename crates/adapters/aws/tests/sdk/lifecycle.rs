@@ -3,7 +3,7 @@
 use fakeaws::{Fault, FaultKind as Cause, TargetType};
 use ports::{Balancer as _, FaultKind, TargetHealth};
 
-use crate::fixture::{Service, TestAccount, fast_options, target_of, wait_for};
+use crate::fixture::{Service, TestAccount, balancer_and_target, fast_options, wait_for};
 
 #[tokio::test]
 async fn terminating_instance_is_not_registered() {
@@ -12,9 +12,11 @@ async fn terminating_instance_is_not_registered() {
     let id = account.instance(service.ip()).await;
     let metadata = account.control.open_metadata(&id, ([127, 0, 0, 1], 0).into()).await.expect("metadata");
     let (group, _) = account.group("web", &fast_options(TargetType::Instance)).await;
-    let session =
-        account.session().on_instance_of(&format!("http://{metadata}")).expect("address should be valid");
-    let (balancer, target) = target_of(&session, &[&group], &id, service.address);
+    let session = account
+        .session()
+        .with_metadata_endpoint(&format!("http://{metadata}"))
+        .expect("address should be valid");
+    let (balancer, target) = balancer_and_target(&session, &[&group], &id, service.address);
     for state in ["Terminated", "Standby", "Warmed:Stopped"] {
         account.control.set_lifecycle(&id, Some(state)).await.expect("set lifecycle state");
         let fault = balancer.join(&target).await.expect_err("join is blocked");
@@ -33,10 +35,10 @@ async fn terminating_instance_is_not_registered() {
     }
     // An unreadable lifecycle state does not block registration.
     account.control.set_lifecycle(&id, Some("Terminated")).await.expect("set lifecycle state");
-    account.control.add_fault(&Fault::of("imds:*", Cause::Unavailable)).await.unwrap();
+    account.control.add_fault(&Fault::new("imds:*", Cause::Unavailable)).await.unwrap();
     balancer.join(&target).await.expect("join");
     account.control.clear_faults().await.unwrap();
-    account.control.add_fault(&Fault::of("imds:*", Cause::Slow { ms: 20_000 })).await.unwrap();
+    account.control.add_fault(&Fault::new("imds:*", Cause::Slow { ms: 20_000 })).await.unwrap();
     balancer.join(&target).await.expect("join");
     assert_eq!(account.calls("elasticloadbalancing:RegisterTargets").await, 5);
 }
@@ -50,9 +52,11 @@ async fn registration_racing_termination_is_undone() {
     let id = account.instance(service.ip()).await;
     let metadata = account.control.open_metadata(&id, ([127, 0, 0, 1], 0).into()).await.expect("metadata");
     let (group, _) = account.group("web", &fast_options(TargetType::Instance)).await;
-    let session =
-        account.session().on_instance_of(&format!("http://{metadata}")).expect("address should be valid");
-    let (balancer, target) = target_of(&session, &[&group], &id, service.address);
+    let session = account
+        .session()
+        .with_metadata_endpoint(&format!("http://{metadata}"))
+        .expect("address should be valid");
+    let (balancer, target) = balancer_and_target(&session, &[&group], &id, service.address);
     let wait_for_deregistration = || async {
         let is_absent = async || {
             matches!(balancer.health(&target).await, Ok(TargetHealth::Absent | TargetHealth::Draining))
@@ -60,8 +64,8 @@ async fn registration_racing_termination_is_undone() {
         wait_for("the target to be deregistered", is_absent).await;
     };
 
-    // Termination begins during the registration, and the second check detects it.
-    account.control.add_fault(&Fault::of(REGISTER, Cause::Slow { ms: 3_000 })).await.unwrap();
+    // Termination begins during the registration. `join` detects that when it rechecks the lifecycle state afterwards.
+    account.control.add_fault(&Fault::new(REGISTER, Cause::Slow { ms: 3_000 })).await.unwrap();
     let terminate = async {
         wait_for("the registration", async || account.calls(REGISTER).await == 1).await;
         account.control.set_lifecycle(&id, Some("Terminated")).await.expect("set lifecycle state");
@@ -74,12 +78,13 @@ async fn registration_racing_termination_is_undone() {
     // A registration takes effect but its response is lost. The retry is rejected.
     account.control.clear_faults().await.unwrap();
     account.control.set_lifecycle(&id, None).await.expect("set lifecycle state");
-    account.control.add_fault(&Fault::of(REGISTER, Cause::LoseAnswer)).await.unwrap();
+    account.control.add_fault(&Fault::new(REGISTER, Cause::LoseAnswer)).await.unwrap();
     assert_eq!(balancer.join(&target).await.expect_err("no answer").kind, FaultKind::Transient);
     account.control.clear_faults().await.unwrap();
     account.control.set_lifecycle(&id, Some("Terminated")).await.expect("set lifecycle state");
-    // A deregistration failure is returned first, so that the caller retries.
-    account.control.add_fault(&Fault::of(DEREGISTER, Cause::Throttle)).await.unwrap();
+    // The retry must undo the registration. If that fails, `join` returns the deregistration's error instead of the
+    // permanent rejection, so that the caller tries again.
+    account.control.add_fault(&Fault::new(DEREGISTER, Cause::Throttle)).await.unwrap();
     assert_eq!(balancer.join(&target).await.expect_err("deregistration fails").kind, FaultKind::Throttled);
     account.control.clear_faults().await.unwrap();
     let health = balancer.health(&target).await.expect("query health");

@@ -17,7 +17,7 @@ use tokio::{
 
 use crate::{
     fixture::TestAccount,
-    proof::{binding, host},
+    proof::{binding, launch_with_proof},
 };
 
 const SEED: u64 = 20_261_223;
@@ -52,7 +52,7 @@ fn mutated(text: &str, rng: &mut StdRng) -> Vec<u8> {
 #[tokio::test]
 async fn mutated_proofs_are_rejected() {
     let account = TestAccount::new().await;
-    let (_, good) = host(&account).await;
+    let (_, good) = launch_with_proof(&account).await;
     let sts = account.session().sts();
     let text = serde_json::to_string(&good).expect("serialize");
     let mut rng = StdRng::seed_from_u64(SEED);
@@ -112,13 +112,7 @@ impl StubSts {
     }
 
     /// Verifies a valid proof while the stub returns `head` and `body`.
-    async fn verdict(
-        &self,
-        sts: &Sts,
-        proof: &Proof,
-        head: &str,
-        body: &[u8],
-    ) -> Result<Caller, VerifyError> {
+    async fn verify(&self, sts: &Sts, proof: &Proof, head: &str, body: &[u8]) -> Result<Caller, VerifyError> {
         let length = body.len();
         let head = format!("HTTP/1.1 {head}\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n");
         self.answer.send_replace([head.as_bytes(), body].concat());
@@ -132,7 +126,7 @@ impl StubSts {
 }
 
 /// A response body in STS's format.
-fn answer(arn: &str, user_id: &str) -> String {
+fn response_body(arn: &str, user_id: &str) -> String {
     let result = json!({ "Account": "123456789012", "Arn": arn, "UserId": user_id });
     let metadata = json!({ "RequestId": "01234567-89ab-cdef-0123-456789abcdef" });
     let response = json!({ "GetCallerIdentityResult": result, "ResponseMetadata": metadata });
@@ -145,21 +139,21 @@ const USER_ID: &str = "AROAIOSFODNN7EXAMPLE1:i-0123456789abcdef0";
 #[tokio::test]
 async fn mutated_responses_parse_exactly_or_fail() {
     let account = TestAccount::new().await;
-    let (_, proof) = host(&account).await;
+    let (_, proof) = launch_with_proof(&account).await;
     let stub = StubSts::new().await;
     let sts = stub.sts(&account);
-    let good = answer(ARN, USER_ID);
-    let original = stub.verdict(&sts, &proof, "200 OK", good.as_bytes()).await.expect("valid response");
+    let good = response_body(ARN, USER_ID);
+    let original = stub.verify(&sts, &proof, "200 OK", good.as_bytes()).await.expect("valid response");
     let mut rng = StdRng::seed_from_u64(SEED);
     let mut refused = 0;
-    let mut read = 0;
+    let mut accepted = 0;
     for _ in 0..4_000 {
         let body = mutated(&good, &mut rng);
-        let Ok(caller) = stub.verdict(&sts, &proof, "200 OK", &body).await else {
+        let Ok(caller) = stub.verify(&sts, &proof, "200 OK", &body).await else {
             refused += 1;
             continue;
         };
-        read += 1;
+        accepted += 1;
         let text = String::from_utf8_lossy(&body);
         let Principal::Role { name, id, session } = &caller.principal else { panic!("{text}") };
         // A mutated name parses as another role. In production, TLS authenticates the response.
@@ -172,61 +166,66 @@ async fn mutated_responses_parse_exactly_or_fail() {
             "{text}"
         );
         if caller.check_instance(&"i-0123456789abcdef0".parse().unwrap(), &original).is_ok() {
-            let Principal::Role { id: own, session: same, .. } = &original.principal else {
+            let Principal::Role { id: expected_id, session: expected_session, .. } = &original.principal
+            else {
                 panic!("{text}")
             };
-            assert_eq!((&caller.account, id, session), (&original.account, own, same), "{text}");
+            assert_eq!(
+                (&caller.account, id, session),
+                (&original.account, expected_id, expected_session),
+                "{text}"
+            );
         }
     }
-    assert!(refused > 100 && read > 100, "{refused} {read}");
+    assert!(refused > 100 && accepted > 100, "{refused} {accepted}");
 }
 
 #[tokio::test]
 async fn unknown_response_fields_are_ignored() {
     let account = TestAccount::new().await;
-    let (_, proof) = host(&account).await;
+    let (_, proof) = launch_with_proof(&account).await;
     let stub = StubSts::new().await;
     let sts = stub.sts(&account);
-    let good = answer(ARN, USER_ID);
-    let expected = stub.verdict(&sts, &proof, "200 OK", good.as_bytes()).await.expect("valid response");
+    let good = response_body(ARN, USER_ID);
+    let expected = stub.verify(&sts, &proof, "200 OK", good.as_bytes()).await.expect("valid response");
     let extended = good.replace('{', r#"{"More":{"Arn":"arn:aws:iam::123456789012:root"},"Size":1,"#);
-    let caller = stub.verdict(&sts, &proof, "200 OK", extended.as_bytes()).await;
+    let caller = stub.verify(&sts, &proof, "200 OK", extended.as_bytes()).await;
     assert_eq!(caller.expect("new fields are allowed"), expected);
 }
 
 #[tokio::test]
 async fn malformed_responses_are_rejected() {
     let account = TestAccount::new().await;
-    let (_, proof) = host(&account).await;
+    let (_, proof) = launch_with_proof(&account).await;
     let stub = StubSts::new().await;
     let sts = stub.sts(&account);
-    let good = answer(ARN, USER_ID);
-    let twice = good.replace(r#""Arn":"#, &format!(r#""Arn":"{ARN}","Arn":"#));
+    let good = response_body(ARN, USER_ID);
+    let duplicate_key = good.replace(r#""Arn":"#, &format!(r#""Arn":"{ARN}","Arn":"#));
     let redirect = format!("307 Temporary Redirect\r\nLocation: {}/", account.server.api_url());
     for (head, body, message) in [
-        ("200 OK", twice, "answered 200, which is not an AWS response"),
+        ("200 OK", duplicate_key, "answered 200, which is not an AWS response"),
         ("200 OK", good.clone() + &good, "answered 200, which is not an AWS response"),
         ("200 OK", good.replace("UserId", "More"), "answered 200, which is not an AWS response"),
         (
             "200 OK",
-            answer(ARN, "AROAIOSFODNN7EXAMPLE1:i-0fedcba9876543210"),
+            response_body(ARN, "AROAIOSFODNN7EXAMPLE1:i-0fedcba9876543210"),
             "answered 200, which is not an AWS response",
         ),
         (
             "200 OK",
-            answer(&ARN.replace(":aws:", ":aws-cn:"), USER_ID),
+            response_body(&ARN.replace(":aws:", ":aws-cn:"), USER_ID),
             "answered 200, which is not an AWS response",
         ),
         (
             "200 OK",
-            answer(&ARN.replace("1234", "4321"), USER_ID),
+            response_body(&ARN.replace("1234", "4321"), USER_ID),
             "answered 200, which is not an AWS response",
         ),
         ("200 OK", good.clone() + &" ".repeat(64 * 1024), "answered 200, which is not an AWS response"),
         ("201 Created", good.clone(), "answered 201, which is not an AWS response"),
         (&redirect, good.clone(), "answered 307, which is not an AWS response"),
     ] {
-        match stub.verdict(&sts, &proof, head, body.as_bytes()).await {
+        match stub.verify(&sts, &proof, head, body.as_bytes()).await {
             Err(VerifyError::Unavailable(fault)) => {
                 assert_eq!(fault.kind, FaultKind::Transient);
                 assert!(Chain(&fault).to_string().ends_with(message), "{}", Chain(&fault));
@@ -239,25 +238,25 @@ async fn malformed_responses_are_rejected() {
         ("arn:aws:iam::123456789012:root", "123456789012"),
         ("arn:aws:sts::123456789012:federated-user/ann", "123456789012:ann"),
     ] {
-        let verdict = stub.verdict(&sts, &proof, "200 OK", answer(arn, user_id).as_bytes()).await;
+        let verdict = stub.verify(&sts, &proof, "200 OK", response_body(arn, user_id).as_bytes()).await;
         assert!(
             matches!(&verdict, Err(VerifyError::Refused(Refusal::Principal(parsed))) if parsed == arn),
             "{verdict:?}"
         );
     }
-    let person = answer("arn:aws:iam::123456789012:user/ops/a:b/ann", "AIDAIOSFODNN7EXAMPLE1");
-    let person = stub
-        .verdict(&sts, &proof, "200 OK", person.as_bytes())
+    let user = response_body("arn:aws:iam::123456789012:user/ops/a:b/ann", "AIDAIOSFODNN7EXAMPLE1");
+    let user = stub
+        .verify(&sts, &proof, "200 OK", user.as_bytes())
         .await
         .expect("user ARN with a path should parse");
-    assert!(matches!(&person.principal, Principal::User { name, .. } if name == "ann"), "{person:?}");
+    assert!(matches!(&user.principal, Principal::User { name, .. } if name == "ann"), "{user:?}");
 }
 
 /// Uses tokio's paused clock.
 #[tokio::test]
 async fn verification_times_out_after_ten_seconds() {
     let account = TestAccount::new().await;
-    let (_, proof) = host(&account).await;
+    let (_, proof) = launch_with_proof(&account).await;
     let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("bind");
     let address = format!("http://{}", silent.local_addr().expect("local address"));
     let sts = Session::new(account.config().into_builder().endpoint_url(address).build()).sts();

@@ -5,7 +5,7 @@ use ports::{
     Channel as _, FaultKind as Kind,
     channel::{Content, LIMIT_BYTES, Poll},
     fault::Chain,
-    origin::{Body as _, Head, Opened, Resume},
+    origin::{Body as _, Head, OpenArchive, Resume},
 };
 
 use crate::fixture::{REGION, TestAccount};
@@ -37,7 +37,7 @@ async fn errors_have_expected_kind_and_message() {
         (FaultKind::Html, Kind::Transient, "not an AWS response"),
         (FaultKind::CutAnswer, Kind::Transient, "read s3://releases/web: "),
     ] {
-        account.control.add_fault(&Fault::of("s3:GetObject", fault).calls(1)).await.unwrap();
+        account.control.add_fault(&Fault::new("s3:GetObject", fault).calls(1)).await.unwrap();
         let fault = object.poll(None).await.unwrap_err();
         assert_eq!(fault.kind, kind, "{}", Chain(&fault));
         assert!(Chain(&fault).to_string().contains(message), "{}", Chain(&fault));
@@ -72,7 +72,7 @@ async fn download_resumes_and_detects_replacement() {
     assert_eq!(fault.kind, Kind::Permanent, "{}", Chain(&fault));
     let long = vec![b'a'; LIMIT_BYTES * 3];
     let tag = account.control.put_object("releases", "web.tar.zst", long.clone()).await.unwrap();
-    let Opened { head, mut body } = object.open(None).await.unwrap();
+    let OpenArchive { head, mut body } = object.open(None).await.unwrap();
     assert_eq!(
         head,
         Head { from: 0, length: Some(long.len() as u64), tag: Some(tag.clone()), encoding: None }

@@ -10,7 +10,7 @@ use tokio::{
     net::TcpListener,
 };
 
-use crate::fixture::{REGION, Service, TestAccount, fast_options, target_of};
+use crate::fixture::{REGION, Service, TestAccount, balancer_and_target, fast_options};
 
 #[tokio::test]
 async fn preflight_errors_name_the_cause() {
@@ -19,12 +19,12 @@ async fn preflight_errors_name_the_cause() {
     let id = account.instance(service.ip()).await;
     let (group, _) = account.group("web", &fast_options(TargetType::Instance)).await;
     let check = async |group: &GroupView, host: &str| {
-        let (balancer, target) = target_of(&account.session(), &[group], host, service.address);
+        let (balancer, target) = balancer_and_target(&account.session(), &[group], host, service.address);
         let fault = balancer.check(&target).await.expect_err("preflight should fail");
         assert_eq!(fault.kind, FaultKind::Permanent, "{fault:?}");
         ports::fault::Chain(&fault).to_string()
     };
-    let (balancer, target) = target_of(&account.session(), &[&group], &id, service.address);
+    let (balancer, target) = balancer_and_target(&account.session(), &[&group], &id, service.address);
     balancer.check(&target).await.expect("preflight should pass");
 
     let gone = GroupView { arn: group.arn.replace("/web/", "/wab/"), name: "wab".into() };
@@ -43,7 +43,7 @@ async fn preflight_errors_name_the_cause() {
         "elasticloadbalancing:DescribeTargetHealth",
     ];
     for permission in permissions {
-        account.control.add_fault(&Fault::of(permission, Cause::Denied)).await.unwrap();
+        account.control.add_fault(&Fault::new(permission, Cause::Denied)).await.unwrap();
         let message = check(&group, &id).await;
         assert!(message.contains(&format!("this host's role may not {permission}: allow it")), "{message}");
         account.control.clear_faults().await.unwrap();
@@ -61,11 +61,11 @@ async fn preflight_resumes_only_after_throttling() {
     let service = Service::new(0).await;
     let id = account.instance(service.ip()).await;
     let (group, _) = account.group("web", &fast_options(TargetType::Instance)).await;
-    let (balancer, target) = target_of(&account.session(), &[&group], &id, service.address);
-    let of = |call: &str| format!("elasticloadbalancing:{call}");
+    let (balancer, target) = balancer_and_target(&account.session(), &[&group], &id, service.address);
+    let action = |call: &str| format!("elasticloadbalancing:{call}");
     let throttle_only = async |call: &str| {
         account.control.clear_faults().await.unwrap();
-        account.control.add_fault(&Fault::of(&of(call), Cause::Throttle)).await.unwrap();
+        account.control.add_fault(&Fault::new(&action(call), Cause::Throttle)).await.unwrap();
     };
     let calls = ["DescribeTargetHealth", "DescribeTargetGroupAttributes", "DescribeTargetGroups"];
     // Throttle a different call on each attempt, as if another program were using up the quota.
@@ -85,16 +85,18 @@ async fn preflight_fails_in_zone_without_balancer() {
     let account = TestAccount::new().await;
     let service = Service::new(0).await;
     let (group, _) = account.group("web", &fast_options(TargetType::Instance)).await;
-    for (zone, reached) in [("b", true), ("d", false)] {
+    for (zone, is_enabled) in [("b", true), ("d", false)] {
         let zone = format!("{REGION}{zone}");
         let id = account.instance_in(Some(&zone), service.ip()).await;
         let metadata =
             account.control.open_metadata(&id, ([127, 0, 0, 1], 0).into()).await.expect("metadata");
-        let session =
-            account.session().on_instance_of(&format!("http://{metadata}")).expect("address should be valid");
-        let (balancer, target) = target_of(&session, &[&group], &id, service.address);
+        let session = account
+            .session()
+            .with_metadata_endpoint(&format!("http://{metadata}"))
+            .expect("address should be valid");
+        let (balancer, target) = balancer_and_target(&session, &[&group], &id, service.address);
         let checked = balancer.check(&target).await;
-        assert_eq!(checked.is_ok(), reached, "{zone}");
+        assert_eq!(checked.is_ok(), is_enabled, "{zone}");
         if let Err(fault) = checked {
             assert_eq!(fault.kind, FaultKind::Permanent);
             let message = ports::fault::Chain(&fault).to_string();
@@ -107,12 +109,12 @@ async fn preflight_fails_in_zone_without_balancer() {
                 "{message}"
             );
         }
-        account.control.act(&id, fakeaws::Act::Terminate).await.expect("terminate it");
+        account.control.act(&id, fakeaws::InstanceAction::Terminate).await.expect("terminate it");
     }
 }
 
 /// Starts a stub metadata service for `(path suffix, value)` pairs, and returns its URL.
-async fn metadata(responses: Vec<(&'static str, String)>) -> String {
+async fn start_metadata_stub(responses: Vec<(&'static str, String)>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind a metadata service");
     let address = listener.local_addr().expect("local address");
     tokio::spawn(async move {
@@ -148,17 +150,19 @@ async fn preflight_rejects_unregistrable_targets() {
     let quic = GroupOptions { protocol: Some("TCP_QUIC".to_owned()), ..fast_options(TargetType::Ip) };
     let (quic, _) = account.group("quic", &quic).await;
     let check = async |group: &GroupView, address: SocketAddr, responses: Vec<(&'static str, String)>| {
-        let session =
-            account.session().on_instance_of(&metadata(responses).await).expect("address should be valid");
-        let (balancer, target) = target_of(&session, &[group], "h1", address);
+        let session = account
+            .session()
+            .with_metadata_endpoint(&start_metadata_stub(responses).await)
+            .expect("address should be valid");
+        let (balancer, target) = balancer_and_target(&session, &[group], "h1", address);
         balancer.check(&target).await.map_err(|fault| Chain(&fault).to_string())
     };
-    let elsewhere = || vec![("/mac", "0a:01".to_owned()), ("/0a:01/vpc-id", "vpc-other".to_owned())];
+    let other_vpc = || vec![("/mac", "0a:01".to_owned()), ("/0a:01/vpc-id", "vpc-other".to_owned())];
     let public = vec![("/public-ipv4", service.ip().to_string())];
     for (group, address, responses, why) in [
         (&group, "[fd00::1]:80".parse().unwrap(), vec![], "its targets are ipv4 addresses"),
         (&group, service.address, public, "is the host's public address, which no target group accepts"),
-        (&group, service.address, elsewhere(), "and this host is in vpc-other: register it once by hand"),
+        (&group, service.address, other_vpc(), "and this host is in vpc-other: register it once by hand"),
         (&quic, service.address, vec![], "its targets need a QuicServerId: register it once by hand"),
     ] {
         let text = check(group, address, responses).await.expect_err(why);
@@ -171,5 +175,5 @@ async fn preflight_rejects_unregistrable_targets() {
         .availability_zone("all");
     let call = Client::new(&account.config()).register_targets().target_group_arn(&group.arn);
     call.targets(by_hand.build()).send().await.expect("register it by hand");
-    check(&group, service.address, elsewhere()).await.expect("preflight should pass");
+    check(&group, service.address, other_vpc()).await.expect("preflight should pass");
 }

@@ -28,24 +28,26 @@ pub(crate) async fn instance(account: &TestAccount, role: Option<&str>) -> (Stri
     let id = account.control.launch(&new).await.expect("launch").id;
     let metadata =
         account.control.open_metadata(&id, "127.0.0.1:0".parse().unwrap()).await.expect("metadata");
-    let session =
-        account.session().on_instance_of(&format!("http://{metadata}")).expect("address should be valid");
+    let session = account
+        .session()
+        .with_metadata_endpoint(&format!("http://{metadata}"))
+        .expect("address should be valid");
     (id, session)
 }
 
 /// Launches an instance. Returns its id and a proof of its identity.
-pub(crate) async fn host(account: &TestAccount) -> (String, Proof) {
+pub(crate) async fn launch_with_proof(account: &TestAccount) -> (String, Proof) {
     let (id, session) = instance(account, Some("host")).await;
     let credentials = session.instance_credentials().await.expect("credentials");
     (id, session.sts().prove(credentials, REGION, SystemTime::now(), &binding()).expect("prove"))
 }
 
-async fn key(account: &TestAccount, new: &NewKey) -> Credentials {
+async fn create_key(account: &TestAccount, new: &NewKey) -> Credentials {
     let AccessKey { id, secret, token } = account.control.make_key(new).await.expect("make a key");
     Credentials::new(id, secret, token, None, "test")
 }
 
-async fn verified(account: &TestAccount, credentials: Credentials) -> Caller {
+async fn verified_caller(account: &TestAccount, credentials: Credentials) -> Caller {
     let sts = account.session().sts();
     let proof = sts.prove(credentials, REGION, SystemTime::now(), &binding()).expect("prove");
     sts.verify(&proof, &binding()).await.expect("valid proof")
@@ -59,7 +61,13 @@ async fn refusal(sts: &Sts, proof: &Proof, binding: &Binding) -> Refusal {
 }
 
 /// Computes the standard SigV4 `authorization` header for a request with these headers.
-fn signed(credentials: &Credentials, url: &str, region: &str, at: SystemTime, headers: &[&str]) -> String {
+fn authorization_header(
+    credentials: &Credentials,
+    url: &str,
+    region: &str,
+    at: SystemTime,
+    headers: &[&str],
+) -> String {
     let Binding { cluster, nonce, key } = binding();
     let hex = |bytes: [u8; 32]| bytes.map(|byte| format!("{byte:02x}")).concat();
     let nonce = hex(nonce);
@@ -94,7 +102,7 @@ const HEADERS: [&str; 5] =
 #[tokio::test]
 async fn proof_identifies_instance_or_user() {
     let account = TestAccount::new().await;
-    let (id, proof) = host(&account).await;
+    let (id, proof) = launch_with_proof(&account).await;
     let text = serde_json::to_string(&proof).expect("serialize");
     let fields: serde_json::Map<String, serde_json::Value> =
         serde_json::from_str(&text).expect("proof should be a JSON object");
@@ -104,18 +112,22 @@ async fn proof_identifies_instance_or_user() {
     let caller = sts.verify(&proof, &binding()).await.expect("valid proof");
     assert_eq!((caller.partition.as_str(), caller.account.as_str()), ("aws", "123456789012"));
     let Principal::Role { name, session, .. } = &caller.principal else { panic!("{caller:?}") };
-    assert_eq!((name.as_str(), session.as_str()), ("host", id.as_str()), "not the session's own credentials");
+    assert_eq!(
+        (name.as_str(), session.as_str()),
+        ("host", id.as_str()),
+        "the proof should use the instance's credentials"
+    );
 
-    let (other, proof) = host(&account).await;
-    let own = sts.verify(&proof, &binding()).await.expect("valid proof");
-    assert_eq!(caller.check_instance(&id.parse().unwrap(), &own), Ok(()));
-    let theirs = IdentityMismatch::Instance { theirs: id, expected: other.parse().unwrap() };
-    assert_eq!(caller.check_instance(&other.parse().unwrap(), &own), Err(theirs));
+    let (other, proof) = launch_with_proof(&account).await;
+    let verifier = sts.verify(&proof, &binding()).await.expect("valid proof");
+    assert_eq!(caller.check_instance(&id.parse().unwrap(), &verifier), Ok(()));
+    let mismatch = IdentityMismatch::Instance { theirs: id, expected: other.parse().unwrap() };
+    assert_eq!(caller.check_instance(&other.parse().unwrap(), &verifier), Err(mismatch));
 
-    let person = verified(&account, key(&account, &NewKey::user("ann")).await).await;
-    assert!(matches!(&person.principal, Principal::User { name, .. } if name == "ann"), "{person:?}");
-    let refused = person
-        .check_instance(&other.parse().unwrap(), &own)
+    let user = verified_caller(&account, create_key(&account, &NewKey::user("ann")).await).await;
+    assert!(matches!(&user.principal, Principal::User { name, .. } if name == "ann"), "{user:?}");
+    let refused = user
+        .check_instance(&other.parse().unwrap(), &verifier)
         .expect_err("user should not pass as an instance");
     assert!(refused.to_string().starts_with("it is user ann (AIDA"), "{refused}");
 }
@@ -137,7 +149,7 @@ async fn instance_credentials_require_a_role() {
 #[tokio::test]
 async fn proof_is_bound_to_nonce_cluster_and_key() {
     let account = TestAccount::new().await;
-    let (_, proof) = host(&account).await;
+    let (_, proof) = launch_with_proof(&account).await;
     let sts = account.session().sts();
     for other in [
         Binding { nonce: [8; 32], ..binding() },
@@ -158,7 +170,7 @@ async fn proof_is_bound_to_nonce_cluster_and_key() {
 async fn clock_skew_is_rejected_without_calling_sts() {
     let account = TestAccount::new().await;
     let sts = account.session().sts();
-    let credentials = key(&account, &NewKey::session("host", "i-0123456789abcdef0")).await;
+    let credentials = create_key(&account, &NewKey::session("host", "i-0123456789abcdef0")).await;
     let now = SystemTime::now();
     for (time, message) in [
         (now - 20 * MINUTE, "signed 20 min before now"),
@@ -182,19 +194,20 @@ async fn clock_skew_is_rejected_without_calling_sts() {
 async fn signed_headers_and_scope_must_match() {
     let account = TestAccount::new().await;
     let sts = account.session().sts();
-    let credentials = key(&account, &NewKey::session("host", "i-0123456789abcdef0")).await;
+    let credentials = create_key(&account, &NewKey::session("host", "i-0123456789abcdef0")).await;
     let now = SystemTime::now();
     let good = sts.prove(credentials.clone(), REGION, now, &binding()).expect("prove");
-    let with = |headers: &[&str]| {
-        let authorization = signed(&credentials, &account.server.api_url(), REGION, now, headers);
+    let proof_signing = |headers: &[&str]| {
+        let authorization =
+            authorization_header(&credentials, &account.server.api_url(), REGION, now, headers);
         Proof { authorization, ..good.clone() }
     };
-    assert_eq!(with(&HEADERS), good);
+    assert_eq!(proof_signing(&HEADERS), good);
     let longer = [&HEADERS[..], &["x-more"]].concat();
-    // STS would accept the shorter lists with any value in the unsigned headers.
+    // STS itself would accept a proof that signs fewer headers, whatever the values of the unsigned headers.
     for headers in [&HEADERS[..4], &HEADERS[..2], &[HEADERS[0], HEADERS[1], HEADERS[2], HEADERS[4]], &longer]
     {
-        let refusal = refusal(&sts, &with(headers), &binding()).await;
+        let refusal = refusal(&sts, &proof_signing(headers), &binding()).await;
         assert!(matches!(refusal, Refusal::Headers(_)), "{headers:?}: {refusal}");
     }
     let without_token = Proof { token: None, ..good.clone() };
@@ -211,12 +224,16 @@ async fn signed_headers_and_scope_must_match() {
 async fn roles_are_compared_by_account_and_id() {
     let account = TestAccount::new().await;
     let id = "i-0123456789abcdef0";
-    let own = verified(&account, key(&account, &NewKey::session("host", "i-0fedcba9876543210")).await).await;
+    let verifier = verified_caller(
+        &account,
+        create_key(&account, &NewKey::session("host", "i-0fedcba9876543210")).await,
+    )
+    .await;
     let check = async |new: NewKey| {
-        let caller = verified(&account, key(&account, &new).await).await;
-        caller.check_instance(&id.parse().unwrap(), &own).map_err(|mismatch| mismatch.to_string())
+        let caller = verified_caller(&account, create_key(&account, &new).await).await;
+        caller.check_instance(&id.parse().unwrap(), &verifier).map_err(|mismatch| mismatch.to_string())
     };
-    let foreign = check(NewKey::session("host", id).of_account("210987654321")).await.unwrap_err();
+    let foreign = check(NewKey::session("host", id).in_account("210987654321")).await.unwrap_err();
     assert!(
         foreign.starts_with("it is in account 210987654321 in aws, but this host is in 1234"),
         "{foreign}"
@@ -224,13 +241,14 @@ async fn roles_are_compared_by_account_and_id() {
     let other = check(NewKey::session("ops", id)).await.unwrap_err();
     assert!(other.starts_with("it is role ops (AROA"), "{other}");
     for name in ["botocore-session-1", "i-0123456", "i-0123456789ABCDEF0", "i-0123456789abcdef01"] {
-        let chosen = check(NewKey::session("host", name)).await.unwrap_err();
-        assert!(chosen.starts_with(&format!("its session is named {name:?}")), "{chosen}");
+        let error = check(NewKey::session("host", name)).await.unwrap_err();
+        assert!(error.starts_with(&format!("its session is named {name:?}")), "{error}");
     }
-    // A caller-chosen session name passes too, which is why the verifier must also check with EC2.
+    // A caller that can assume the role can name its session after any instance, and passes this check. The verifier
+    // must therefore also check with EC2.
     assert_eq!(check(NewKey::session("host", id)).await, Ok(()));
 
-    account.control.remake_role("host").await.expect("make the role again");
+    account.control.recreate_role("host").await.expect("make the role again");
     let recreated = check(NewKey::session("host", id)).await.unwrap_err();
     assert!(recreated.contains("a role that was deleted and recreated is a different role"), "{recreated}");
 }
@@ -238,7 +256,7 @@ async fn roles_are_compared_by_account_and_id() {
 #[tokio::test]
 async fn unknown_regions_are_rejected() {
     let account = TestAccount::new().await;
-    let (_, good) = host(&account).await;
+    let (_, good) = launch_with_proof(&account).await;
     let sts = account.session().sts();
     for region in [
         "",
@@ -278,7 +296,7 @@ fn each_partition_has_its_own_domain() {
         ("us-iso-east-1", "sts.us-iso-east-1.c2s.ic.gov"),
     ] {
         let proof = sts.prove(credentials.clone(), region, now, &binding()).expect("prove");
-        let expected = signed(&credentials, &format!("https://{host}/"), region, now, &HEADERS);
+        let expected = authorization_header(&credentials, &format!("https://{host}/"), region, now, &HEADERS);
         assert_eq!(proof.authorization, expected, "{region}");
     }
 }
@@ -286,7 +304,7 @@ fn each_partition_has_its_own_domain() {
 #[tokio::test]
 async fn sts_failure_is_reported_as_unavailable() {
     let account = TestAccount::new().await;
-    let (_, proof) = host(&account).await;
+    let (_, proof) = launch_with_proof(&account).await;
     let sts = account.session().sts();
     for (fault, kind, message) in [
         (FaultKind::Throttle, Kind::Throttled, "Throttling: Rate exceeded"),
@@ -297,7 +315,7 @@ async fn sts_failure_is_reported_as_unavailable() {
         (FaultKind::Drop, Kind::Transient, "ask STS in eu-central-1 who signed a proof: "),
         (FaultKind::CutAnswer, Kind::Transient, "ask STS in eu-central-1 who signed a proof: "),
     ] {
-        account.control.add_fault(&Fault::of(GET_IDENTITY, fault).calls(1)).await.expect("add a fault");
+        account.control.add_fault(&Fault::new(GET_IDENTITY, fault).calls(1)).await.expect("add a fault");
         match sts.verify(&proof, &binding()).await {
             Err(VerifyError::Unavailable(fault)) => {
                 assert_eq!(fault.kind, kind, "{}", Chain(&fault));

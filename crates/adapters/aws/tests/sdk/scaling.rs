@@ -13,14 +13,16 @@ use crate::fixture::{TestAccount, wait_for};
 const GROUP: &str = "web+1";
 
 /// Launches an instance in the group. Returns its id and a session on it.
-async fn on_instance(account: &TestAccount, tags_in_metadata: bool) -> (String, Session) {
+async fn launch_in_group(account: &TestAccount, tags_in_metadata: bool) -> (String, Session) {
     let tags = [(SCALING_TAG.to_owned(), GROUP.to_owned())].into();
     let lifecycle = Some("InService".to_owned());
     let new = NewInstance { tags, tags_in_metadata, lifecycle, ..NewInstance::default() };
     let id = account.control.launch(&new).await.expect("launch").id;
     let metadata = account.control.open_metadata(&id, ([127, 0, 0, 1], 0).into()).await.expect("metadata");
-    let session =
-        account.session().on_instance_of(&format!("http://{metadata}")).expect("address should be valid");
+    let session = account
+        .session()
+        .with_metadata_endpoint(&format!("http://{metadata}"))
+        .expect("address should be valid");
     (id, session)
 }
 
@@ -52,18 +54,18 @@ async fn state(account: &TestAccount, id: &str) -> String {
 #[tokio::test]
 async fn termination_notice_follows_metadata() {
     let account = TestAccount::new().await;
-    let (id, session) = on_instance(&account, false).await;
-    let taker = async || session.notice().await.expect("read notice").map(|notice| notice.taker);
-    assert_eq!(taker().await, None);
+    let (id, session) = launch_in_group(&account, false).await;
+    let initiator = async || session.notice().await.expect("read notice").map(|notice| notice.initiator);
+    assert_eq!(initiator().await, None);
     account.control.interrupt(&id, Some("terminate")).await.unwrap();
-    assert_eq!(taker().await, Some(Initiator::Spot));
+    assert_eq!(initiator().await, Some(Initiator::Spot));
     account.control.set_lifecycle(&id, Some("Terminated")).await.unwrap();
-    assert_eq!(taker().await, Some(Initiator::Group));
+    assert_eq!(initiator().await, Some(Initiator::Group));
     account.control.set_lifecycle(&id, None).await.unwrap();
     account.control.interrupt(&id, None).await.unwrap();
-    assert_eq!(taker().await, None);
+    assert_eq!(initiator().await, None);
     // A failed request must not be mistaken for the absence of a notice.
-    account.control.add_fault(&Fault::of("imds:*", Cause::Denied)).await.unwrap();
+    account.control.add_fault(&Fault::new("imds:*", Cause::Denied)).await.unwrap();
     session.notice().await.expect_err("metadata is denied");
 }
 
@@ -74,18 +76,18 @@ async fn heartbeats_delay_termination_until_completion() {
     let options =
         ScalingOptions { before_hooks: Duration::from_secs(1), ..with_hook("deployinator-drain", timeout) };
     account.control.put_scaling_group(GROUP, &options).await.unwrap();
-    let (id, session) = on_instance(&account, false).await;
+    let (id, session) = launch_in_group(&account, false).await;
     let group = session.scaling_group().await.expect("look up the group").expect("missing group or hook");
     let hook = group.hook().await.expect("call should succeed").expect("missing group or hook");
-    assert_eq!((hook.name.as_str(), hook.pause()), ("deployinator-drain", timeout / 2));
+    assert_eq!((hook.name.as_str(), hook.heartbeat_interval()), ("deployinator-drain", timeout / 2));
     assert!(!group.heartbeat(&hook).await.expect("call should succeed"), "no active action");
     account.control.scale_in(&id).await.unwrap();
     assert!(!group.complete(&hook).await.expect("call should succeed"), "hook has not started");
     wait_for("the hook to start", async || group.heartbeat(&hook).await.expect("call should succeed")).await;
-    let waits_since = account.control.now().await.unwrap();
+    let hook_started = account.control.now().await.unwrap();
     wait_for("the hook's timeout to pass", async || {
         assert!(group.heartbeat(&hook).await.expect("call should succeed"), "heartbeats extend the hook");
-        waits_since + timeout < account.control.now().await.unwrap()
+        hook_started + timeout < account.control.now().await.unwrap()
     })
     .await;
     assert_eq!(state(&account, &id).await, "running");
@@ -103,7 +105,7 @@ async fn metadata_tags_avoid_ec2_lookup() {
         .await
         .unwrap();
     for (tags_in_metadata, calls) in [(true, 0), (false, 1)] {
-        let (_, session) = on_instance(&account, tags_in_metadata).await;
+        let (_, session) = launch_in_group(&account, tags_in_metadata).await;
         let group = session.scaling_group().await.expect("look up the group").expect("missing group or hook");
         assert!(group.hook().await.expect("call should succeed").is_some());
         assert_eq!(account.calls("ec2:DescribeInstances").await, calls);
@@ -113,7 +115,7 @@ async fn metadata_tags_avoid_ec2_lookup() {
 #[tokio::test]
 async fn scaling_warnings_suggest_a_fix() {
     let account = TestAccount::new().await;
-    let (id, session) = on_instance(&account, false).await;
+    let (id, session) = launch_in_group(&account, false).await;
     account
         .control
         .put_scaling_group(GROUP, &with_hook("deployinator-drain", Duration::from_secs(300)))
@@ -126,7 +128,7 @@ async fn scaling_warnings_suggest_a_fix() {
         "autoscaling:DescribeAutoScalingGroups",
         "autoscaling:RecordLifecycleActionHeartbeat",
     ] {
-        account.control.add_fault(&Fault::of(action, Cause::Denied)).await.unwrap();
+        account.control.add_fault(&Fault::new(action, Cause::Denied)).await.unwrap();
         let warnings = session.scaling_warnings(1).await;
         let message = format!("this host's role may not {action}: allow it");
         assert!(warnings.len() == 1 && warnings[0].contains(&message), "{warnings:?}");
@@ -168,7 +170,7 @@ async fn endpoint_is_resolved_in_every_partition() {
             account.config().into_builder().region(Region::new(region)).use_dual_stack(dual_stack);
         // The tags come from the fake metadata service, so the real endpoint is never called.
         config.set_endpoint_url(None);
-        let session = Session::new(config.build()).on_instance_of(&format!("http://{metadata}"));
+        let session = Session::new(config.build()).with_metadata_endpoint(&format!("http://{metadata}"));
         let group =
             session.expect("address should be valid").scaling_group().await.expect("look up the group");
         let group = format!("{:?}", group.expect("missing group or hook"));

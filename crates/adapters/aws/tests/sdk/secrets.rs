@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use ports::{Balancer as _, FaultKind, Secret};
 use tokio::time::Instant;
 
-use crate::fixture::{DEADLINE, Service, TestAccount, fast_options, target_of, wait_for};
+use crate::fixture::{DEADLINE, Service, TestAccount, balancer_and_target, fast_options, wait_for};
 
 const READ: &str = "ssm:GetParameter";
 
@@ -28,7 +28,7 @@ async fn load_balancer_calls_do_not_wait_behind_secrets() {
     let service = Service::new(0).await;
     let (group, _) = account.group("web", &fast_options(TargetType::Ip)).await;
     let session = Session::new(account.config());
-    let (balancer, target) = target_of(&session, &[&group], "h1", service.address);
+    let (balancer, target) = balancer_and_target(&session, &[&group], "h1", service.address);
     let secrets = session.secrets();
     let reads = join_all(
         all.iter()
@@ -48,7 +48,7 @@ async fn load_balancer_calls_do_not_wait_behind_secrets() {
 async fn throttling_delays_reads_of_all_services() {
     let account = TestAccount::new().await;
     let secret = parameters(&account, 1).await.pop_first().expect("missing parameter");
-    account.control.add_fault(&Fault::of(READ, Cause::Throttle).calls(2)).await.expect("add a fault");
+    account.control.add_fault(&Fault::new(READ, Cause::Throttle).calls(2)).await.expect("add a fault");
     let session = account.session();
     let started = Instant::now();
     for _ in 0..2 {
@@ -64,7 +64,7 @@ async fn check_reports_only_the_missing_secret() {
     let mut all = parameters(&account, 199).await;
     let missing: Secret = "ssm:/web/missing".parse().expect("address should be valid");
     all.insert(missing.clone());
-    account.control.add_fault(&Fault::of(READ, Cause::Throttle).calls(3)).await.expect("add a fault");
+    account.control.add_fault(&Fault::new(READ, Cause::Throttle).calls(3)).await.expect("add a fault");
     let found = account.session().check_secrets(&all, DEADLINE).await;
     assert_eq!(found, (vec![(missing, "read ssm:/web/missing: ParameterNotFound".to_owned())], 0));
 }
@@ -73,6 +73,6 @@ async fn check_reports_only_the_missing_secret() {
 async fn check_counts_secrets_skipped_at_timeout() {
     let account = TestAccount::new().await;
     let all = parameters(&account, 3).await;
-    account.control.add_fault(&Fault::of(READ, Cause::Throttle)).await.expect("add a fault");
+    account.control.add_fault(&Fault::new(READ, Cause::Throttle)).await.expect("add a fault");
     assert_eq!(account.session().check_secrets(&all, Duration::from_millis(300)).await, (vec![], 3));
 }

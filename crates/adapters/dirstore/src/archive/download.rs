@@ -31,13 +31,13 @@ pub(super) struct Download<'a> {
     archive: &'a Archive,
     head: Head,
     body: Box<dyn Body>,
-    read: u64,
+    bytes_read: u64,
     /// Bytes to discard because the server resumed before the requested offset.
     skip: u64,
     /// When new data last arrived.
     last_progress: Instant,
     /// Whether the ETag changed on resume, because of another mirror or a replaced archive.
-    is_retagged: bool,
+    etag_changed: bool,
     /// Whether the digest matched.
     is_verified: bool,
 }
@@ -50,10 +50,10 @@ impl<'a> Download<'a> {
             archive,
             head: opened.head,
             body: opened.body,
-            read: 0,
+            bytes_read: 0,
             skip: 0,
             last_progress: Instant::now(),
-            is_retagged: false,
+            etag_changed: false,
             is_verified: false,
         })
     }
@@ -64,8 +64,8 @@ impl<'a> Download<'a> {
     }
 
     /// The number of bytes received.
-    pub(super) fn read(&self) -> u64 {
-        self.read
+    pub(super) fn bytes_read(&self) -> u64 {
+        self.bytes_read
     }
 
     /// Streams the archive to `into` and verifies its digest. `on_progress` receives the number of bytes so far.
@@ -75,24 +75,24 @@ impl<'a> Download<'a> {
         on_progress: impl Fn(u64),
     ) -> Result<(), StoreError> {
         let mut hash = Sha256::new();
-        let mut is_wanted = true;
+        let mut has_receiver = true;
         while let Some(bytes) = self.next().await? {
             hash.update(&bytes);
-            on_progress(self.read);
-            is_wanted = is_wanted && into.send(bytes).await.is_ok();
-            let left = self.length().map_or(u64::MAX, |length| length.saturating_sub(self.read));
-            if !is_wanted && MAX_DRAIN_BYTES < left {
+            on_progress(self.bytes_read);
+            has_receiver = has_receiver && into.send(bytes).await.is_ok();
+            let remaining = self.length().map_or(u64::MAX, |length| length.saturating_sub(self.bytes_read));
+            if !has_receiver && remaining > MAX_DRAIN_BYTES {
                 return Ok(());
             }
         }
-        let found: super::Digest = hash.finalize().into();
-        self.is_verified = found == self.archive.sha256;
+        let actual: super::Digest = hash.finalize().into();
+        self.is_verified = actual == self.archive.sha256;
         if self.is_verified {
             return Ok(());
         }
         Err(StoreError::InvalidRelease(format!(
             "its SHA-256 is {}, expected {}: the upload is incomplete, or it is a different archive",
-            hex(&found),
+            hex(&actual),
             hex(&self.archive.sha256)
         )))
     }
@@ -101,7 +101,7 @@ impl<'a> Download<'a> {
     pub(super) fn explain(&self, error: StoreError) -> StoreError {
         match (error, &self.head.encoding) {
             (error, _) if self.is_verified => error,
-            (StoreError::InvalidRelease(_), _) if self.is_retagged => {
+            (StoreError::InvalidRelease(_), _) if self.etag_changed => {
                 StoreError::InvalidRelease(REPLACED.to_owned())
             }
             (StoreError::InvalidRelease(problem), Some(encoding)) => StoreError::InvalidRelease(format!(
@@ -120,13 +120,13 @@ impl<'a> Download<'a> {
                         bytes.split_to(bytes.len().min(usize::try_from(self.skip).unwrap_or(usize::MAX)));
                     self.skip -= skip.len() as u64;
                     if !bytes.is_empty() {
-                        self.read += bytes.len() as u64;
+                        self.bytes_read += bytes.len() as u64;
                         self.last_progress = Instant::now();
                         return Ok(Some(bytes));
                     }
                 }
                 Ok(None) => return Ok(None),
-                Err(cut) => self.reconnect(cut).await?,
+                Err(fault) => self.reconnect(fault).await?,
             }
         }
     }
@@ -138,8 +138,8 @@ impl<'a> Download<'a> {
         };
         let bytes = bytes.map_err(timed_out)??;
         match self.head.length {
-            Some(length) if bytes.is_none() && self.read < length => {
-                let message = format!("the download ended after {} of {length} bytes", self.read);
+            Some(length) if bytes.is_none() && self.bytes_read < length => {
+                let message = format!("the download ended after {} of {length} bytes", self.bytes_read);
                 Err(self.fault(FaultKind::Transient, message))
             }
             _ => Ok(bytes),
@@ -148,22 +148,22 @@ impl<'a> Download<'a> {
 
     /// Reopens the download at the current offset. Returns the last fault if it is permanent, or after [`STALL_TIMEOUT`].
     async fn reconnect(&mut self, mut fault: Fault) -> Result<(), Fault> {
-        let resume = Resume { from: self.read, tag: self.head.tag.clone() };
-        while 0 < self.read
+        let resume = Resume { from: self.bytes_read, tag: self.head.tag.clone() };
+        while self.bytes_read > 0
             && fault.kind != FaultKind::Permanent
             && self.last_progress.elapsed() < STALL_TIMEOUT
         {
-            tracing::debug!(archive = %self.archive.address, bytes = self.read, "resuming an interrupted download: {}", Chain(&fault));
+            tracing::debug!(archive = %self.archive.address, bytes = self.bytes_read, "resuming an interrupted download: {}", Chain(&fault));
             sleep(RETRY_INTERVAL).await;
             match self.origin.open(&self.archive.address, Some(&resume)).await {
                 Ok(opened) => {
-                    let continues = opened.head.continues(&self.head, self.read);
+                    let continues = opened.head.continues(&self.head, self.bytes_read);
                     continues.map_err(|message| self.fault(FaultKind::Permanent, message.to_owned()))?;
-                    self.is_retagged |= opened.head.tag.is_some() && opened.head.tag != self.head.tag;
-                    (self.body, self.skip) = (opened.body, self.read - opened.head.from);
+                    self.etag_changed |= opened.head.tag.is_some() && opened.head.tag != self.head.tag;
+                    (self.body, self.skip) = (opened.body, self.bytes_read - opened.head.from);
                     return Ok(());
                 }
-                Err(later) => fault = later,
+                Err(new_fault) => fault = new_fault,
             }
         }
         Err(fault)

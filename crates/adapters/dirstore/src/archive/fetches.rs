@@ -70,8 +70,8 @@ impl State {
     fn is_expired(&self) -> bool {
         match self {
             Self::Running(_) => false,
-            Self::Finished(at, Ok(_)) => COPY_TTL < at.elapsed(),
-            Self::Finished(at, Err(_)) => FAILURE_TTL < at.elapsed(),
+            Self::Finished(at, Ok(_)) => at.elapsed() > COPY_TTL,
+            Self::Finished(at, Err(_)) => at.elapsed() > FAILURE_TTL,
         }
     }
 }
@@ -102,22 +102,22 @@ impl Fetches {
         self.next_number.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Subscribes to the fetch of `source`, calling `begin` if there is none. Returns `None` if `needs_room` is set and too
-    /// many fetches are running.
+    /// Subscribes to the fetch of `source`, calling `begin` if there is none. Returns `None` if `enforce_limit` is set
+    /// and too many fetches are running.
     pub(super) fn join(
         &self,
         source: &str,
-        needs_room: bool,
+        enforce_limit: bool,
         begin: impl FnOnce() -> watch::Receiver<State>,
     ) -> Option<watch::Receiver<State>> {
         self.sweep();
         let mut by_source = self.by_source();
-        while !by_source.contains_key(source) && MAX_COPIES <= by_source.len() {
-            let ended =
+        while !by_source.contains_key(source) && by_source.len() >= MAX_COPIES {
+            let finished =
                 by_source.iter().filter_map(|(source, fetch)| Some((fetch.borrow().ended_at()?, source)));
-            match ended.min().map(|(_, oldest)| oldest.clone()) {
+            match finished.min().map(|(_, oldest)| oldest.clone()) {
                 Some(oldest) => discard(by_source.remove(&oldest).into_iter().collect()),
-                None if needs_room => return None,
+                None if enforce_limit => return None,
                 None => break,
             }
         }
@@ -127,12 +127,13 @@ impl Fetches {
     /// Keeps an imported release like a finished fetch, until it is staged or expires.
     pub(super) fn keep(self: &Arc<Self>, source: &str, fetched: Fetched) {
         self.discard_source(source);
-        let ended = State::Finished(Instant::now(), Ok(Arc::new(fetched)));
-        self.join(source, false, || watch::channel(ended).1);
+        let finished = State::Finished(Instant::now(), Ok(Arc::new(fetched)));
+        self.join(source, false, || watch::channel(finished).1);
         tokio::spawn(self.clone().sweep_later());
     }
 
-    /// Sweeps once a new copy has expired, because there may be no later fetch to trigger the sweep.
+    /// Waits until a copy that was unpacked just now has expired, then removes expired results. Otherwise only the next
+    /// fetch would remove the copy, and there may never be one.
     pub(super) async fn sweep_later(self: Arc<Self>) {
         tokio::time::sleep(COPY_TTL + Duration::from_secs(1)).await;
         self.sweep();
@@ -164,19 +165,19 @@ impl Fetches {
         });
     }
 
-    fn discard_if(&self, picks: impl Fn(&str, &State) -> bool) {
+    fn discard_if(&self, predicate: impl Fn(&str, &State) -> bool) {
         discard(
             self.by_source()
-                .extract_if(|source, fetch| picks(source, &fetch.borrow()))
+                .extract_if(|source, fetch| predicate(source, &fetch.borrow()))
                 .map(|(_, fetch)| fetch)
                 .collect(),
         );
     }
 
     /// The progress of a running fetch.
-    pub(super) fn so_far(&self, source: &str) -> Option<StageProgress> {
+    pub(super) fn progress(&self, source: &str) -> Option<StageProgress> {
         match &*self.by_source().get(source)?.borrow() {
-            State::Running(so_far) => Some(*so_far),
+            State::Running(progress) => Some(*progress),
             State::Finished(..) => None,
         }
     }
@@ -184,21 +185,21 @@ impl Fetches {
     /// Drops a finished result, so that the next request fetches again. A running fetch is unaffected.
     pub(super) fn forget(&self, source: &str) {
         let mut by_source = self.by_source();
-        let is_over = |fetch: &watch::Receiver<State>| matches!(&*fetch.borrow(), State::Finished(..));
-        if by_source.get(source).is_some_and(is_over) {
+        let is_finished = |fetch: &watch::Receiver<State>| matches!(&*fetch.borrow(), State::Finished(..));
+        if by_source.get(source).is_some_and(is_finished) {
             by_source.remove(source);
         }
     }
 
-    pub(super) fn cache_info(&self, archive: &Archive, known: ArchiveInfo) {
+    pub(super) fn cache_info(&self, archive: &Archive, info: ArchiveInfo) {
         let mut releases = self.releases();
-        if MAX_KNOWN_ARCHIVES <= releases.len() {
+        if releases.len() >= MAX_KNOWN_ARCHIVES {
             releases.clear();
         }
-        releases.insert((archive.sha256, archive.address.to_string()), known);
+        releases.insert((archive.sha256, archive.address.to_string()), info);
     }
 
-    pub(super) fn known(&self, archive: &Archive) -> Option<ArchiveInfo> {
+    pub(super) fn cached_info(&self, archive: &Archive) -> Option<ArchiveInfo> {
         self.releases().get(&(archive.sha256, archive.address.to_string())).cloned()
     }
 

@@ -8,7 +8,7 @@ use super::chunk_reader::ChunkReader;
 
 const GZIP: [u8; 2] = [0x1f, 0x8b];
 const ZSTD: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
-/// The position of a tar header's magic bytes, which is beyond the end of a zstd frame's header.
+/// The offset of a tar header's magic bytes. Peeking this far also covers the whole header of a zstd frame.
 const TAR_MAGIC_AT: usize = 257;
 const TAR_MAGIC: &[u8] = b"ustar";
 

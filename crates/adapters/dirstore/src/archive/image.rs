@@ -18,10 +18,11 @@ use crate::{
     tree::{Bounds, PRIVATE, Tree},
 };
 
-/// A layer that expands more than this is measured before the rest is written, so that it cannot fill the disk in vain.
+/// If a layer expands by more than this ratio, its full size is checked before the rest is written. This keeps an
+/// oversized layer from filling the disk.
 const USUAL_RATIO: u64 = 10;
 
-/// The choices for a source that turns out to be an image.
+/// Options that apply if the source is an image.
 #[derive(Debug, Clone)]
 pub struct ImageOptions {
     pub selection: Selection,
@@ -31,11 +32,12 @@ pub struct ImageOptions {
 
 impl Default for ImageOptions {
     fn default() -> Self {
-        Self { selection: Selection { tag: None, platform: Platform::own() }, manifest: None }
+        Self { selection: Selection { tag: None, platform: Platform::native() }, manifest: None }
     }
 }
 
-/// Replaces the unpacked archive in `root` with its image. `hashes` are those of the archive's files.
+/// Converts the OCI layout that was unpacked into `root` to an image release in the same place. `hashes` holds the hash
+/// of each unpacked file.
 pub(super) fn convert_unpacked(
     release_dir: Option<&ReleaseDir>,
     hashes: &HashMap<PathBuf, FileHash>,
@@ -49,7 +51,7 @@ pub(super) fn convert_unpacked(
     convert(release_dir, &Layout::open(&moved, &options.selection, true)?, &hash_of, options, root, &mut drop)
 }
 
-/// Converts a layout of the user's. Its blobs may be links to other folders, as in Bazel's output.
+/// Converts an OCI layout on the user's machine. Its blobs may be links to other folders, as in Bazel's output.
 pub(super) fn convert_local(
     folder: &Path,
     options: &ImageOptions,
@@ -59,7 +61,8 @@ pub(super) fn convert_local(
     convert(None, &Layout::open(folder, &options.selection, false)?, &|_| None, options, to, progress)
 }
 
-/// `hash_of` knows the blobs that are temporary files, which need not be copied.
+/// Writes the image to the new directory `to` as a release. `hash_of` returns a hash only for blobs that were unpacked
+/// into temporary files. If such a blob is uncompressed, it is hard-linked instead of copied.
 fn convert(
     release_dir: Option<&ReleaseDir>,
     Layout { config, layers, revision }: &Layout,
@@ -70,19 +73,25 @@ fn convert(
 ) -> Result<Unpacked, StoreError> {
     let bounds = ImageBounds(release_dir);
     let mut tree = Tree::new(to, &bounds)?;
-    let size = |blob: &Blob| blob.path.metadata().map_or(0, |found| found.len());
-    let mut so_far = StageProgress { bytes: layers.iter().map(size).sum(), ..StageProgress::default() };
+    let size = |blob: &Blob| blob.path.metadata().map_or(0, |metadata| metadata.len());
+    let mut totals = StageProgress { bytes: layers.iter().map(size).sum(), ..StageProgress::default() };
     let mut added = BTreeSet::new();
     for (layer, blob) in config.layers.iter().zip(layers).filter(|(layer, _)| added.insert(*layer)) {
         add_layer(&mut tree, &bounds, layer, blob, hash_of(blob))?;
-        so_far.bytes_done += size(blob);
-        progress(so_far);
+        totals.bytes_done += size(blob);
+        progress(totals);
     }
     tree.file(Path::new(ociimage::CONFIG_FILE), PRIVATE, None, &*config.to_bytes()?)?;
     let files = ociimage::Tree::read(to, config)?;
-    let own = config.working_directory.join(manifest::FILE);
-    let read_own = || files.read(&own, manifest::MAX_BYTES as u64 + 1).map_err(StoreError::io("read", &own));
-    if let Some(manifest) = options.manifest.clone().map_or_else(read_own, |given| Ok(Some(given)))? {
+    let manifest_path = config.working_directory.join(manifest::FILE);
+    let read_manifest = || {
+        files
+            .read(&manifest_path, manifest::MAX_BYTES as u64 + 1)
+            .map_err(StoreError::io("read", &manifest_path))
+    };
+    if let Some(manifest) =
+        options.manifest.clone().map_or_else(read_manifest, |manifest| Ok(Some(manifest)))?
+    {
         tree.file(Path::new(manifest::FILE), PRIVATE, None, &*manifest)?;
     }
     manifest::check_image(to, config, &files).map_err(StoreError::InvalidRelease)?;
@@ -94,15 +103,15 @@ fn add_layer(
     bounds: &ImageBounds<'_>,
     layer: &str,
     blob: &Blob,
-    known: Option<FileHash>,
+    known_hash: Option<FileHash>,
 ) -> Result<(), StoreError> {
     let path = ociimage::layer_path(layer);
     let damaged = |why: &str| StoreError::InvalidRelease(format!("layer {layer:.12} {why}"));
-    let stored_bytes = blob.path.metadata().map_or(0, |found| found.len());
+    let stored_bytes = blob.path.metadata().map_or(0, |metadata| metadata.len());
     if !blob.is_compressed()? {
         bounds.check(stored_bytes)?;
     }
-    let hash = match known {
+    let hash = match known_hash {
         Some(hash) if !blob.is_compressed()? => {
             blob.check(&hex(&hash))?;
             tree.layer(&path, &blob.path, hash).map(|()| hash)?
@@ -110,7 +119,7 @@ fn add_layer(
         _ => blob.read(|from| {
             let unchecked_bytes = stored_bytes.saturating_mul(USUAL_RATIO);
             let check = &|| bounds.measure(blob);
-            let mut from = Watched { from, has_failed: false, unchecked_bytes, check, refusal: None };
+            let mut from = CheckedReader { from, has_failed: false, unchecked_bytes, check, refusal: None };
             let written = tree.file(&path, PRIVATE, None, &mut from);
             match from.refusal {
                 Some(refusal) => Err(refusal),
@@ -126,8 +135,8 @@ fn add_layer(
     }
 }
 
-/// Tells a failed read from a failed write, and calls `check` once it has read `unchecked_bytes`.
-struct Watched<'a> {
+/// Distinguishes a failed read from a failed write, and calls `check` once it has read `unchecked_bytes`.
+struct CheckedReader<'a> {
     from: &'a mut dyn io::Read,
     has_failed: bool,
     unchecked_bytes: u64,
@@ -135,7 +144,7 @@ struct Watched<'a> {
     refusal: Option<StoreError>,
 }
 
-impl io::Read for Watched<'_> {
+impl io::Read for CheckedReader<'_> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         if self.unchecked_bytes == 0 {
             self.unchecked_bytes = u64::MAX;
@@ -151,7 +160,7 @@ impl io::Read for Watched<'_> {
     }
 }
 
-/// The release limits, for the uncompressed layers.
+/// Applies the release size limits to an image's uncompressed layers.
 struct ImageBounds<'a>(Option<&'a ReleaseDir>);
 
 impl ImageBounds<'_> {
@@ -163,7 +172,8 @@ impl ImageBounds<'_> {
         self.problem(0, bytes, 0).map_or(Ok(()), |problem| Err(StoreError::InvalidRelease(problem)))
     }
 
-    /// Decompresses a layer without writing it. The caller's own read reports any damage.
+    /// Checks a layer's uncompressed size against the limit, without writing it to disk. Ignores decompression errors,
+    /// because the caller is reading the same layer and reports them.
     fn measure(&self, blob: &Blob) -> Result<(), StoreError> {
         let limit = self.limits().bytes.saturating_add(1);
         self.check(

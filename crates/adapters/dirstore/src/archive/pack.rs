@@ -12,7 +12,7 @@ use std::{
 use model::{ReleaseId, StageProgress};
 use ports::{
     Fault,
-    store::{NotARelease, Target},
+    store::{ResolveSourceError, Target},
 };
 use sha2::{Digest as _, Sha256};
 use tar::{Builder, EntryType, Header};
@@ -53,9 +53,9 @@ pub fn pack(
     include: Filter<'_>,
     to: impl Write,
     on_progress: impl FnMut(StageProgress),
-) -> Result<Packed, NotARelease> {
+) -> Result<Packed, ResolveSourceError> {
     write_archive(root, include, to, on_progress).map_err(|error| match error {
-        StoreError::InvalidRelease(problem) => NotARelease::Invalid {
+        StoreError::InvalidRelease(problem) => ResolveSourceError::Invalid {
             source_name: root.display().to_string(),
             problem,
             next: "correct the release, and pack it again".to_owned(),
@@ -74,22 +74,22 @@ fn write_archive(
     let has = |target| root.join(content::entry_point(target)).symlink_metadata().is_ok();
     let target = if has(Target::System) && !has(Target::Service) { Target::System } else { Target::Service };
     let entries = read::release_for_upload(root, include, target)?;
-    let way_out = "which an archive does not keep; remove them (setcap -r), or push the directory itself";
-    capabilities::reject_any(root, &entries, way_out)?;
+    let advice = "which an archive does not keep; remove them (setcap -r), or push the directory itself";
+    capabilities::reject_any(root, &entries, advice)?;
     let mut encoder = Encoder::new(Hashing::new(to), COMPRESSION_LEVEL).map_err(write_error)?;
     // The size in the frame header lets a host check its disk space before downloading the rest.
     encoder.set_pledged_src_size(Some(length(&entries).map_err(write_error)?)).map_err(write_error)?;
     encoder.include_checksum(true).map_err(write_error)?;
     let mut tar = Builder::new(encoder);
-    let mut so_far = StageProgress { bytes: content::bytes(&entries), ..StageProgress::default() };
+    let mut progress = StageProgress { bytes: content::bytes(&entries), ..StageProgress::default() };
     let mut listing = Listing::default();
     for entry in &entries {
         write_header(&mut tar, entry).map_err(write_error)?;
         let mut content = [0; 32];
         if let Kind::File { bytes, .. } = entry.kind {
             content = read::file(root, entry, |part| {
-                so_far.bytes_done += part.len() as u64;
-                on_progress(so_far);
+                progress.bytes_done += part.len() as u64;
+                on_progress(progress);
                 tar.get_mut().write_all(part).map_err(write_error)
             })?;
             let padding = [0; BLOCK_BYTES as usize];
@@ -108,7 +108,7 @@ fn write_header(tar: &mut Builder<impl Write>, entry: &Entry) -> io::Result<()> 
     header.set_uid(0);
     header.set_gid(0);
     header.set_size(0);
-    let others = u32::from(entry.others);
+    let others = u32::from(entry.other_bits);
     header.set_mode(0o700 | others << 3 | others);
     match &entry.kind {
         Kind::Directory => header.set_entry_type(EntryType::Directory),
@@ -124,9 +124,9 @@ fn write_header(tar: &mut Builder<impl Write>, entry: &Entry) -> io::Result<()> 
             if header.set_link_name_literal(target).is_err() {
                 let mut long = Header::new_gnu();
                 long.set_entry_type(EntryType::GNULongLink);
-                let named: Vec<u8> = target.iter().copied().chain([0]).collect();
-                long.set_size(named.len() as u64);
-                tar.append_data(&mut long, "@LongLink", &*named)?;
+                let nul_terminated: Vec<u8> = target.iter().copied().chain([0]).collect();
+                long.set_size(nul_terminated.len() as u64);
+                tar.append_data(&mut long, "@LongLink", &*nul_terminated)?;
             }
         }
     }

@@ -12,7 +12,7 @@ use model::{Release, ReleaseId, ServiceName, StageProgress};
 use ports::{
     Fault, Origin, ReleaseStore,
     fault::Chain,
-    store::{NotARelease, Progress},
+    store::{Progress, ResolveSourceError},
 };
 use tokio::{
     sync::{mpsc, watch},
@@ -60,7 +60,7 @@ impl Archives {
         &self.directories
     }
 
-    /// The configuration of an image that is staged, or was uploaded or fetched to this host. Blocks.
+    /// The configuration of an image that is staged, or was uploaded or fetched to this host. Performs blocking I/O.
     #[must_use]
     pub fn image_config(&self, release: &ReleaseId) -> Option<ociimage::Config> {
         let copies = self.fetches.all_finished();
@@ -80,40 +80,41 @@ impl Archives {
         };
         let no_progress = Progress::ignored();
         let progress = progress.unwrap_or(&no_progress);
-        let ended = loop {
+        let result = loop {
             let state = fetch.borrow_and_update().clone();
             match state {
-                State::Running(so_far) => progress.report(so_far),
-                State::Finished(_, ended) => break ended,
+                State::Running(current) => progress.report(current),
+                State::Finished(_, result) => break result,
             }
             if fetch.changed().await.is_err() {
-                let gone = io::Error::other("the download task exited unexpectedly");
-                break Err(Arc::new(StoreError::io("fetch", source)(gone)));
+                let error = io::Error::other("the download task exited unexpectedly");
+                break Err(Arc::new(StoreError::io("fetch", source)(error)));
             }
         };
-        match &ended {
-            Ok(fetched) => progress.report(so_far(fetched.bytes, Some(fetched.bytes))),
+        match &result {
+            Ok(fetched) => progress.report(download_progress(fetched.bytes, Some(fetched.bytes))),
             Err(_) => self.fetches.forget(source),
         }
-        ended
+        result
     }
 
     fn begin(&self, archive: Archive) -> watch::Receiver<State> {
         let (state, fetch) = watch::channel(State::Running(StageProgress::default()));
-        let (release_dir, origin) = (self.directories.release_dir.clone(), self.origin.clone());
+        let release_dir = self.directories.release_dir.clone();
+        let origin = self.origin.clone();
         let fetches = self.fetches.clone();
         let folder = TempFolder(release_dir.unpack_dir(fetches.number()));
         tokio::spawn(async move {
-            let ended = download_and_unpack(&*origin, release_dir, &archive, folder, &state).await;
-            if let Ok(Fetched { listing, summary, bytes, .. }) = &ended {
-                let known = ArchiveInfo { release: listing.id(), summary: summary.clone(), bytes: *bytes };
-                fetches.cache_info(&archive, known);
+            let result = download_and_unpack(&*origin, release_dir, &archive, folder, &state).await;
+            if let Ok(Fetched { listing, summary, bytes, .. }) = &result {
+                let info = ArchiveInfo { release: listing.id(), summary: summary.clone(), bytes: *bytes };
+                fetches.cache_info(&archive, info);
                 fetches.discard_copies(&archive.sha256);
             }
-            if let Err(error) = &ended {
+            if let Err(error) = &result {
                 tracing::warn!(archive = %archive.address, "fetch: {}", Chain(error));
             }
-            state.send_replace(State::Finished(Instant::now(), ended.map(Arc::new).map_err(Arc::new)));
+            state.send_replace(State::Finished(Instant::now(), result.map(Arc::new).map_err(Arc::new)));
             drop(state);
             fetches.sweep_later().await;
         });
@@ -121,29 +122,29 @@ impl Archives {
     }
 
     /// The cached metadata for `source`, if its release is already staged.
-    async fn known(&self, source: &str) -> Option<(Archive, ArchiveInfo)> {
+    async fn staged_info(&self, source: &str) -> Option<(Archive, ArchiveInfo)> {
         let archive = Archive::read(source).ok()?;
-        let known = self.fetches.known(&archive)?;
-        self.directories.staged().await.ok()?.contains(&known.release).then_some((archive, known))
+        let info = self.fetches.cached_info(&archive)?;
+        self.directories.staged().await.ok()?.contains(&info.release).then_some((archive, info))
     }
 
     /// Checks that an already staged archive is still available to other hosts, including future ones.
-    async fn check_available(&self, archive: &Archive, known: &ArchiveInfo) -> Result<(), StoreError> {
+    async fn check_available(&self, archive: &Archive, info: &ArchiveInfo) -> Result<(), StoreError> {
         // The push cannot wait for a slow server. Hosts that need the archive report their own failures.
         let Ok(opened) = timeout(PRESENCE_TIMEOUT, self.origin.open(&archive.address, None)).await else {
             return Ok(());
         };
         match opened?.head.length {
-            Some(length) if length != known.bytes => Err(StoreError::InvalidRelease(format!(
+            Some(length) if length != info.bytes => Err(StoreError::InvalidRelease(format!(
                 "it has {length} bytes, expected {}: the upload is incomplete, or it is a different archive",
-                known.bytes
+                info.bytes
             ))),
             _ => Ok(()),
         }
     }
 }
 
-fn so_far(bytes_done: u64, bytes: Option<u64>) -> StageProgress {
+fn download_progress(bytes_done: u64, bytes: Option<u64>) -> StageProgress {
     StageProgress { bytes_done, bytes: bytes.unwrap_or_default(), ..StageProgress::default() }
 }
 
@@ -157,7 +158,7 @@ async fn download_and_unpack(
 ) -> Result<Fetched, StoreError> {
     let mut download = Download::begin(origin, archive).await?;
     let length = download.length();
-    let (into, chunks) = mpsc::channel(QUEUE_CHUNKS);
+    let (sender, chunks) = mpsc::channel(QUEUE_CHUNKS);
     let unpacking = spawn_blocking(move || {
         let Unpacked { listing, migrates, .. } = unpack(
             Some(&release_dir),
@@ -174,13 +175,13 @@ async fn download_and_unpack(
             bytes: 0,
         })
     });
-    let on_progress = |read| drop(state.send_replace(State::Running(so_far(read, length))));
-    let fed = download.feed(into, on_progress).await;
-    let unpacked = unpacking.await.unwrap_or_else(|ended| {
-        Err(StoreError::io("unpack", archive.address.to_string())(io::Error::other(ended)))
+    let on_progress = |read| drop(state.send_replace(State::Running(download_progress(read, length))));
+    let feed_result = download.feed(sender, on_progress).await;
+    let unpacked = unpacking.await.unwrap_or_else(|join_error| {
+        Err(StoreError::io("unpack", archive.address.to_string())(io::Error::other(join_error)))
     });
-    let fetched = match fed {
-        Ok(()) => unpacked.map(|unpacked| Fetched { bytes: download.read(), ..unpacked }),
+    let fetched = match feed_result {
+        Ok(()) => unpacked.map(|unpacked| Fetched { bytes: download.bytes_read(), ..unpacked }),
         Err(error) => {
             // Dropping removes the unpacked files, which can be slow.
             let _ = spawn_blocking(move || drop(unpacked)).await;
@@ -191,7 +192,7 @@ async fn download_and_unpack(
 }
 
 /// Distinguishes an invalid archive or address from an infrastructure fault.
-fn refusal(source: &str, error: Arc<StoreError>) -> NotARelease {
+fn classify_error(source: &str, error: Arc<StoreError>) -> ResolveSourceError {
     let is_invalid = match &*error {
         StoreError::InvalidRelease(_) => true,
         StoreError::Origin(fault) => fault.kind == ports::FaultKind::Permanent,
@@ -201,47 +202,55 @@ fn refusal(source: &str, error: Arc<StoreError>) -> NotARelease {
         return Fault::new(error.kind(), format!("fetch {source}"), error).into();
     }
     let next = "create the archive with `deployinator pack DIR`, upload it unchanged, and push its address";
-    NotARelease::Invalid { source_name: source.to_owned(), problem: error.to_string(), next: next.to_owned() }
+    ResolveSourceError::Invalid {
+        source_name: source.to_owned(),
+        problem: error.to_string(),
+        next: next.to_owned(),
+    }
 }
 
 #[ports::async_trait]
 impl ReleaseStore for Archives {
-    async fn resolve(&self, source: &str) -> Result<Release, NotARelease> {
-        if !Archive::is_named(source) {
+    async fn resolve(&self, source: &str) -> Result<Release, ResolveSourceError> {
+        if !Archive::is_url(source) {
             return self.directories.resolve(source).await;
         }
-        if let Some((archive, known)) = self.known(source).await {
-            let available = self.check_available(&archive, &known).await;
-            available.map_err(|error| refusal(source, Arc::new(error)))?;
-            return known.summary.release(known.release, source);
+        if let Some((archive, info)) = self.staged_info(source).await {
+            let available = self.check_available(&archive, &info).await;
+            available.map_err(|error| classify_error(source, Arc::new(error)))?;
+            return info.summary.release(info.release, source);
         }
         let fetched = self.fetch(source, None).await;
-        let fetched = fetched.map_err(|error| refusal(source, error))?;
+        let fetched = fetched.map_err(|error| classify_error(source, error))?;
         fetched.summary.release(fetched.listing.id(), source)
     }
 
-    async fn prepare(&self, source: &str, max_wait: Duration) -> Result<Option<StageProgress>, NotARelease> {
-        if !Archive::is_named(source) || self.known(source).await.is_some() {
+    async fn prepare(
+        &self,
+        source: &str,
+        max_wait: Duration,
+    ) -> Result<Option<StageProgress>, ResolveSourceError> {
+        if !Archive::is_url(source) || self.staged_info(source).await.is_some() {
             return Ok(None);
         }
         match timeout(max_wait, self.fetch(source, None)).await {
             Ok(Ok(_)) => Ok(None),
-            Ok(Err(error)) => Err(refusal(source, error)),
-            Err(_) => Ok(Some(self.fetches.so_far(source).unwrap_or_default())),
+            Ok(Err(error)) => Err(classify_error(source, error)),
+            Err(_) => Ok(Some(self.fetches.progress(source).unwrap_or_default())),
         }
     }
 
     async fn stage(&self, release: &Release, progress: &Progress) -> Result<(), Fault> {
         let upload = release.id.upload_source();
         let imported = self.fetches.finished(&upload);
-        if imported.is_none() && !release.is_uploaded() && !Archive::is_named(&release.source) {
+        if imported.is_none() && !release.is_uploaded() && !Archive::is_url(&release.source) {
             return self.directories.stage(release, progress).await;
         }
         let attempted = format!("stage {} from {}", release.id, release.source);
         let id = release.id.clone();
         if self
             .directories
-            .change(attempted.clone(), move |release_dir| release_dir.touch_if_staged(&id))
+            .with_write_lock(attempted.clone(), move |release_dir| release_dir.touch_if_staged(&id))
             .await?
         {
             drop(imported);
@@ -256,14 +265,17 @@ impl ReleaseStore for Archives {
             None => self.fetch(&release.source, Some(progress)).await,
         };
         let fetched = fetched.map_err(|error| Fault::new(error.kind(), &attempted, error))?;
-        let (id, unpacked) = (release.id.clone(), fetched.clone());
+        let id = release.id.clone();
+        let unpacked = fetched.clone();
         let adopt =
             move |release_dir: &ReleaseDir| release_dir.adopt(&id, &unpacked.listing, &unpacked.folder.0);
-        self.directories.change(attempted, adopt).await?;
+        self.directories.with_write_lock(attempted, adopt).await?;
         self.fetches.forget(&release.source);
         self.fetches.forget(&upload);
         // Make the repair copies in the background, so that they do not delay the service's start.
-        tokio::spawn(self.directories.clone().keep_originals(release.id.clone(), fetched.listing.clone()));
+        tokio::spawn(
+            self.directories.clone().make_repair_copies(release.id.clone(), fetched.listing.clone()),
+        );
         Ok(())
     }
 

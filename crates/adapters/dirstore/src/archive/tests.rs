@@ -17,9 +17,9 @@ use ports::{
     Fault, FaultKind, Origin, ReleaseStore as _,
     channel::Address,
     fault::Chain,
-    origin::{Body, Bytes, Head, Opened, Resume},
+    origin::{Body, Bytes, Head, OpenArchive, Resume},
     store::{
-        NotARelease, Progress,
+        Progress, ResolveSourceError,
         contract::{self, Fixture},
     },
 };
@@ -99,7 +99,7 @@ impl Body for FakeBody {
 
 #[ports::async_trait]
 impl Origin for FakeOrigin {
-    async fn open(&self, address: &Address, resume: Option<&Resume>) -> Result<Opened, Fault> {
+    async fn open(&self, address: &Address, resume: Option<&Resume>) -> Result<OpenArchive, Fault> {
         let mut state = self.lock();
         state.offsets.push(resume.map_or(0, |resume| resume.from));
         let gone = || Fault::new(FaultKind::Permanent, "read", "it answered 404");
@@ -117,7 +117,7 @@ impl Origin for FakeOrigin {
         let rest = whole.slice(usize::try_from(from).unwrap()..);
         let cut = state.cuts.pop_front().filter(|cut| *cut < rest.len());
         let body = FakeBody(rest.slice(..cut.unwrap_or(rest.len())), cut.is_some(), self.clone());
-        Ok(Opened { head: Head { from, length, tag, encoding: state.encoding.clone() }, body }.boxed())
+        Ok(OpenArchive { head: Head { from, length, tag, encoding: state.encoding.clone() }, body }.boxed())
     }
 }
 
@@ -165,7 +165,7 @@ impl TestStore {
     }
 
     /// The temporary directories left in the store.
-    fn unfinished(&self) -> Vec<String> {
+    fn temp_dirs(&self) -> Vec<String> {
         let entries = fs::read_dir(self.releases()).expect("list the store");
         let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
         names.filter(|name| name.starts_with(".tmp-")).collect()
@@ -178,7 +178,7 @@ impl TestStore {
     /// The error message with which `source` is rejected.
     async fn resolve_error(&self, source: &str) -> String {
         match self.store.resolve(source).await {
-            Err(NotARelease::Invalid { source_name, problem, next }) => {
+            Err(ResolveSourceError::Invalid { source_name, problem, next }) => {
                 assert_eq!(source_name, source);
                 assert!(next.contains("deployinator pack"), "{next}");
                 problem
@@ -226,12 +226,12 @@ impl Fixture for TestStore {
         let serve = self.releases().join(release.as_str()).join("bin/serve");
         let content = hex(&Sha256::digest(fs::read(&serve).expect("release should be staged")).into());
         let copy = self.releases().join(".originals/files").join(content);
-        let kept = async {
+        let copy_created = async {
             while !copy.exists() {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(30), kept)
+        tokio::time::timeout(Duration::from_secs(30), copy_created)
             .await
             .expect("staging should create a repair copy");
         fs::set_permissions(&serve, Permissions::from_mode(0o755)).expect("release should be staged");
@@ -265,7 +265,7 @@ async fn archive_stages_like_its_source_directory() {
     }
     assert_eq!(fs::read_link(copy.join("bin/key")).unwrap(), Path::new("../share//./key"));
     assert_eq!(fs::read(copy.join("noise")).unwrap(), fs::read(root.join("noise")).unwrap());
-    assert_eq!(fixture.unfinished(), [""; 0]);
+    assert_eq!(fixture.temp_dirs(), [""; 0]);
     // The archive was downloaded once. A second push only checks that it still exists.
     assert_eq!(fixture.origin.lock().offsets, [0]);
     assert_eq!(fixture.resolve(&source).await, release);
@@ -274,7 +274,11 @@ async fn archive_stages_like_its_source_directory() {
     let error = fixture.resolve_error(&source).await;
     assert!(error.starts_with("it has 4 bytes, expected "), "{error}");
     fixture.origin.lock().archives.clear();
-    assert_eq!(fixture.resolve_error(&source).await, "it answered 404", "no other host could fetch it");
+    assert_eq!(
+        fixture.resolve_error(&source).await,
+        "it answered 404",
+        "other hosts could not fetch a deleted archive"
+    );
 }
 
 #[tokio::test]
@@ -300,7 +304,7 @@ async fn replacement_during_download_is_rejected() {
     fixture.origin.lock().cuts = [2500].into();
     let error = fixture.resolve_error(&source).await;
     assert!(error.contains("replaced during the download"), "{error}");
-    assert_eq!(fixture.unfinished(), [""; 0]);
+    assert_eq!(fixture.temp_dirs(), [""; 0]);
 }
 
 #[tokio::test]
@@ -324,11 +328,11 @@ async fn prepare_reports_progress_and_keeps_downloading() {
 async fn full_disk_is_detected_before_unpacking() {
     let fixture = TestStore::with_limits(Limits { reserve_bytes: u64::MAX, ..Limits::default() });
     let source = fixture.origin.put(packed(&fixture.release()));
-    let Err(NotARelease::Fault(fault)) = fixture.store.resolve(&source).await else {
+    let Err(ResolveSourceError::Fault(fault)) = fixture.store.resolve(&source).await else {
         panic!("expected a full disk")
     };
     assert_eq!(fault.kind, FaultKind::Transient);
     assert!(Chain(&fault).to_string().contains("of free space, "), "{}", Chain(&fault));
-    assert_eq!(fixture.unfinished(), [""; 0]);
+    assert_eq!(fixture.temp_dirs(), [""; 0]);
     assert!(Disk::of(&fixture.releases()).unwrap().free > 0);
 }

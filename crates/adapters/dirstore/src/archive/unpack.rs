@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// An archive with a higher compression ratio is treated as a decompression bomb.
-const MOST_TIMES: u64 = 100;
+const MAX_COMPRESSION_RATIO: u64 = 100;
 /// The ratio limit does not apply up to this unpacked size.
 const RATIO_EXEMPT_BYTES: u64 = 1 << 20;
 /// Limit on the metadata between two files, mostly long names, because it is buffered in memory.
@@ -36,7 +36,7 @@ pub(super) const MAX_TOTAL_NAME_BYTES: u64 = 24 << 20;
 pub(super) struct Unpacked {
     pub(super) listing: Listing,
     pub(super) migrates: bool,
-    /// The commit in an image's label.
+    /// The source commit recorded in the image's labels, if the release is an image.
     pub(super) revision: Option<String>,
 }
 
@@ -77,13 +77,13 @@ pub(super) fn unpack(
 }
 
 fn untar(tree: &mut Tree<'_>, stream: impl Read) -> Result<(), StoreError> {
-    let names_left = Rc::new(Cell::new(MAX_METADATA_BYTES));
-    let mut archive = tar::Archive::new(LimitedReader { from: stream, left: names_left.clone() });
+    let metadata_budget = Rc::new(Cell::new(MAX_METADATA_BYTES));
+    let mut archive = tar::Archive::new(LimitedReader { from: stream, remaining: metadata_budget.clone() });
     for entry in archive.entries().map_err(|error| read_error(&error))? {
         let mut entry = entry.map_err(|error| read_error(&error))?;
-        names_left.set(u64::MAX);
+        metadata_budget.set(u64::MAX);
         unpack_entry(tree, &mut entry).map_err(reject_invalid_name)?;
-        names_left.set(MAX_METADATA_BYTES);
+        metadata_budget.set(MAX_METADATA_BYTES);
     }
     // Read to the end, so that the decompressor verifies its checksum.
     io::copy(&mut archive.into_inner(), &mut io::sink()).map_err(|error| read_error(&error))?;
@@ -98,7 +98,8 @@ pub(super) fn reject_invalid_name(error: StoreError) -> StoreError {
         {
             StoreError::InvalidRelease(format!("it contains a name that the file system rejects ({source})"))
         }
-        // The tree has already refused a name that appears twice.
+        // `Tree` rejects exact duplicates earlier, so this name collides only because the file system ignores case or
+        // Unicode normalization.
         StoreError::Io { source, path, .. }
             if cfg!(target_os = "macos") && source.kind() == ErrorKind::AlreadyExists =>
         {
@@ -137,7 +138,7 @@ fn unpack_entry(tree: &mut Tree<'_>, entry: &mut tar::Entry<'_, impl Read>) -> R
         Some(target) if kind.is_hard_link() => return tree.hard_link(&path, &relative_path(&target)?),
         _ => (),
     }
-    let what = if is_file {
+    let description = if is_file {
         "a sparse file in an unsupported format"
     } else if kind.is_fifo() {
         "a pipe"
@@ -148,7 +149,7 @@ fn unpack_entry(tree: &mut Tree<'_>, entry: &mut tar::Entry<'_, impl Read>) -> R
     };
     let path = path.display();
     Err(StoreError::InvalidRelease(format!(
-        "{path} is {what}; only files, directories and links are allowed"
+        "{path} is {description}; only files, directories and links are allowed"
     )))
 }
 
@@ -179,7 +180,7 @@ impl Bounds for ArchiveBounds<'_> {
 
     fn problem(&self, entries: usize, bytes: u64, name_bytes: u64) -> Option<String> {
         let packed = self.length.unwrap_or(self.received.get());
-        let max_bytes = packed.saturating_mul(MOST_TIMES).max(RATIO_EXEMPT_BYTES);
+        let max_bytes = packed.saturating_mul(MAX_COMPRESSION_RATIO).max(RATIO_EXEMPT_BYTES);
         let max_name_bytes = max_bytes.min(MAX_TOTAL_NAME_BYTES);
         if max_name_bytes < name_bytes {
             return Some(format!("its file names add up to more than {}", format_bytes(max_name_bytes)));
@@ -187,7 +188,7 @@ impl Bounds for ArchiveBounds<'_> {
         let ratio_error = || {
             let packed = format_bytes(packed);
             format!(
-                "it is {packed} and unpacks to more than {MOST_TIMES} times that size, which could fill the disk"
+                "it is {packed} and unpacks to more than {MAX_COMPRESSION_RATIO} times that size, which could fill the disk"
             )
         };
         (max_bytes < bytes).then(ratio_error).or_else(|| self.limits().problem(entries, bytes))
@@ -201,18 +202,18 @@ impl Bounds for ArchiveBounds<'_> {
 /// A reader that fails once its byte budget is used up.
 struct LimitedReader<R> {
     from: R,
-    left: Rc<Cell<u64>>,
+    remaining: Rc<Cell<u64>>,
 }
 
 impl<R: Read> Read for LimitedReader<R> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        let left = self.left.get();
-        if left == 0 {
+        let remaining = self.remaining.get();
+        if remaining == 0 {
             return Err(io::Error::other("too much metadata between two files"));
         }
-        let max_bytes = usize::try_from(left).unwrap_or(usize::MAX).min(into.len());
+        let max_bytes = usize::try_from(remaining).unwrap_or(usize::MAX).min(into.len());
         let count = self.from.read(&mut into[..max_bytes])?;
-        self.left.set(left - count as u64);
+        self.remaining.set(remaining - count as u64);
         Ok(count)
     }
 }

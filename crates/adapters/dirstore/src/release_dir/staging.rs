@@ -16,7 +16,7 @@ use crate::{
     parallel, read,
     sharing::{self, BATCH_FILES, Donor, Method, Unchanged},
     tree::Tree,
-    uses::Uses,
+    usage::ReleaseUsage,
     write,
 };
 
@@ -28,19 +28,20 @@ impl ReleaseDir {
         service: Option<&ServiceName>,
         progress: &Progress,
     ) -> Result<Option<Listing>, StoreError> {
-        let (id, source) = (&release.id, Path::new(&release.source));
+        let id = &release.id;
+        let source = Path::new(&release.source);
         if !self.needs_install(id, source)? {
             return Ok(None);
         }
         let temp_dir = self.temp_dir(id);
         write::remove(&temp_dir)?;
-        let made = self.copy(id, source, service, &temp_dir, progress);
-        let placed = made.and_then(|listing| self.install(id, &listing, &temp_dir).map(|()| listing));
-        if placed.is_err() {
+        let copied = self.copy(id, source, service, &temp_dir, progress);
+        let installed = copied.and_then(|listing| self.install(id, &listing, &temp_dir).map(|()| listing));
+        if installed.is_err() {
             // Report the original error. If cleanup fails, the next attempt repeats it.
             let _ = write::remove(&temp_dir);
         }
-        placed.map(Some)
+        installed.map(Some)
     }
 
     /// Whether the release is staged and usable. If so, marks it as the most recently staged.
@@ -68,8 +69,8 @@ impl ReleaseDir {
             }
             Err(changed @ StoreError::Tampered { .. }) => {
                 tracing::warn!(release = %id, "repairing a staged release from its source: {changed}");
-                let mended = self.repair_from_source(id, source).map(|()| false);
-                mended.map_err(|source| StoreError::Unrepairable {
+                let repaired = self.repair_from_source(id, source).map(|()| false);
+                repaired.map_err(|source| StoreError::Unrepairable {
                     changed: Box::new(changed),
                     source: Box::new(source),
                 })
@@ -87,14 +88,14 @@ impl ReleaseDir {
         progress: &Progress,
     ) -> Result<Listing, StoreError> {
         let (entries, _) = self.scan_source(source)?;
-        let uses = Uses::read(&self.originals.uses())?;
+        let uses = ReleaseUsage::read(&self.originals.uses_path())?;
         let base = service.and_then(|service| uses.last_started(service));
         let base = base.and_then(|base| Some((self.donor(base, id)?, self.listing(base).ok()?)));
-        let mut so_far = StageProgress { bytes: content::bytes(&entries), ..StageProgress::default() };
-        self.make_room(entries.len(), so_far.bytes)?;
+        let mut totals = StageProgress { bytes: content::bytes(&entries), ..StageProgress::default() };
+        self.make_room(entries.len(), totals.bytes)?;
         let mut count = |bytes| {
-            so_far.bytes_done += bytes;
-            progress.report(so_far);
+            totals.bytes_done += bytes;
+            progress.report(totals);
         };
         let mut tree = Tree::new(temp_dir, self)?;
         let mut files = Vec::new();
@@ -107,9 +108,9 @@ impl ReleaseDir {
         }
         for batch in files.chunks(BATCH_FILES) {
             if let Some((donor, listing)) = &base {
-                let found =
+                let unchanged =
                     parallel::map(batch, |(entry, _)| find_unchanged(source, entry, listing).transpose());
-                tree.share(donor, &found.into_iter().flatten().collect::<Result<Vec<_>, _>>()?)?;
+                tree.share(donor, &unchanged.into_iter().flatten().collect::<Result<Vec<_>, _>>()?)?;
             }
             for (entry, bytes) in batch {
                 if tree.has(&entry.path) { count(*bytes) } else { tree.copy(source, entry, &mut count)? }
@@ -119,13 +120,14 @@ impl ReleaseDir {
         check_id(source, &listing, id).map(|()| listing)
     }
 
-    /// The staged release `base` as a donor for the release `new`. `None` if its files must be copied.
+    /// Chooses how the release `new` can share unchanged files with the staged release `base`: by reflink or by hard
+    /// link. Returns `None` if the files must be copied.
     pub(crate) fn donor(&self, base: &ReleaseId, new: &ReleaseId) -> Option<Donor> {
-        let may_link = |uses: Uses| uses.is_read_only(base) && !uses.has_writer(new);
+        let may_link = |uses: ReleaseUsage| uses.is_read_only(base) && !uses.has_writer(new);
         let method = match *self.has_reflinks.get_or_init(|| sharing::has_reflinks(&self.temp_path("probe")))
         {
             true => Method::Reflink,
-            false if Uses::read(&self.originals.uses()).is_ok_and(may_link) => Method::HardLink,
+            false if ReleaseUsage::read(&self.originals.uses_path()).is_ok_and(may_link) => Method::HardLink,
             false => return None,
         };
         Some(Donor { root: self.root_of(base), method })
@@ -159,17 +161,18 @@ impl ReleaseDir {
     }
 
     /// Makes repair copies if there is enough space. A failure is only logged, because the release can run without them.
-    pub(crate) fn keep_originals(&self, id: &ReleaseId, listing: &Listing) {
+    pub(crate) fn make_repair_copies(&self, id: &ReleaseId, listing: &Listing) {
         let root = self.root_of(id);
-        let keep = || {
+        let copy = || {
             layers::share(&self.originals, &root, listing)?;
-            let (missing, disk) = (self.originals.without_copy(listing)?, Disk::of(&self.folder)?);
+            let missing = self.originals.without_copy(listing)?;
+            let disk = Disk::of(&self.folder)?;
             let limits = self.limits.for_repair_copies(disk.total);
             self.has_space(&limits, &disk, missing.len(), bytes_of(&root, &missing))?;
             self.originals.copy(&root, &missing)
         };
-        if let Err(trouble) = keep() {
-            tracing::warn!(release = %id, "failed to keep a copy of the release for repairs: {trouble}");
+        if let Err(error) = copy() {
+            tracing::warn!(release = %id, "failed to keep a copy of the release for repairs: {error}");
         }
     }
 
@@ -178,7 +181,7 @@ impl ReleaseDir {
         if self.check_space(entries, bytes).is_ok() {
             return Ok(());
         }
-        self.originals.make_room()?;
+        self.originals.delete_copies()?;
         self.check_space(entries, bytes)
     }
 
@@ -197,8 +200,8 @@ impl ReleaseDir {
 fn bytes_of(root: &Path, entries: &[&ListingEntry]) -> u64 {
     entries
         .iter()
-        .filter_map(|listed| root.join(&listed.path).symlink_metadata().ok())
-        .map(|found| found.len())
+        .filter_map(|entry| root.join(&entry.path).symlink_metadata().ok())
+        .map(|metadata| metadata.len())
         .sum()
 }
 
@@ -206,7 +209,8 @@ fn staged_mode(entry: &Entry) -> u32 {
     ListingEntry::new(entry, [0; 32]).mode()
 }
 
-/// Finds a scanned file in `base`, unless its content differs or it has capabilities, which only a copy would keep.
+/// Finds the entry of `base` with the same path and content as the scanned file. Returns `None` if there is none, or if
+/// the file has capabilities, which only copying preserves.
 fn find_unchanged<'a>(
     source: &Path,
     entry: &Entry,

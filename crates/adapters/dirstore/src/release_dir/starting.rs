@@ -11,50 +11,53 @@ use crate::{
     isolation,
     listing::{Listing, ListingEntry},
     read, repair, sharing,
-    uses::{self, Uses},
+    usage::{self, ReleaseUsage},
     write,
 };
 
 impl ReleaseDir {
-    /// Gives `user` read access to the release's private files. `None` means the agent's own user. A user who can write
-    /// gets copies of the files that other releases share; `unshare_failed` decides whether it is an error if that fails.
+    /// Gives `user` read access to the release's private files. `None` means the agent's own user.
+    ///
+    /// If the user can write to the release, files that are hard-linked to other releases are replaced with copies. If
+    /// that fails, `on_unshare_error` either returns the error or ignores it.
     pub(crate) fn grant_access(
         &self,
         id: &ReleaseId,
         service: &ServiceName,
         user: Option<u32>,
-        unshare_failed: impl FnOnce(StoreError) -> Result<(), StoreError>,
+        on_unshare_error: impl FnOnce(StoreError) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
         let Some(listing) = self.originals.listing(id)? else { return Ok(()) };
         let _guard = self.repair_lock();
-        let path = self.originals.uses();
-        let before = Uses::read(&path)?;
+        let path = self.originals.uses_path();
+        let before = ReleaseUsage::read(&path)?;
         let mut uses = before.clone();
         let readers = uses.grant_access(id, service, user);
         if uses.has_writer(id)
             && !before.has_writer(id)
-            && let Err(trouble) = self.unshare(id, &listing)
+            && let Err(error) = self.unshare(id, &listing)
         {
-            unshare_failed(trouble)?;
-            // Without a record, the next start tries again.
+            on_unshare_error(error)?;
+            // Do not record this user, so that the next start tries to unshare the files again.
             uses.revoke_access(id, service);
         }
-        // A full disk must not block a start for a record that only decides whether later releases are linked.
+        // Ignore a failed write unless the release has private files. Without them, the usage record only decides
+        // whether later releases may hard-link to this one, which is no reason to block a start on a full disk.
         if uses != before
-            && let Err(trouble) = uses.write(&path)
+            && let Err(error) = uses.write(&path)
             && listing.0.iter().any(ListingEntry::is_private)
         {
-            return Err(trouble);
+            return Err(error);
         }
         let root = self.root_of(id);
         if let Some(user) = user {
-            isolation::admit(&root, user).map_err(StoreError::io("let the service read", &root))?;
+            isolation::allow(&root, user).map_err(StoreError::io("let the service read", &root))?;
         }
-        uses::grant(&root, &listing, &readers)
+        usage::grant(&root, &listing, &readers)
     }
 
     fn unshare(&self, id: &ReleaseId, listing: &Listing) -> Result<(), StoreError> {
-        // Only root makes hard links between releases, and an image's layers are not the service's to write.
+        // Only an agent that runs as root makes hard links between releases. Services cannot write to an image's layers.
         if id.is_image() || !rustix::process::geteuid().is_root() {
             return Ok(());
         }
@@ -62,14 +65,14 @@ impl ReleaseDir {
         if files.is_empty() {
             return Ok(());
         }
-        self.check_space(files.len(), files.iter().map(|(_, found)| found.len()).sum())?;
+        self.check_space(files.len(), files.iter().map(|(_, metadata)| metadata.len()).sum())?;
         let temp_dir = self.temp_path("unshared");
         let unshared = sharing::unshare(&files, &temp_dir);
         write::remove(&temp_dir).and(unshared)
     }
 
     /// Prepares a verified release for `service`, which runs as `user`.
-    pub(crate) fn begin(
+    pub(crate) fn prepare_start(
         &self,
         id: &ReleaseId,
         service: &ServiceName,
@@ -83,14 +86,14 @@ impl ReleaseDir {
         if id.is_image() {
             return Ok(());
         }
-        // This may be a rollback on a full disk, which must not be blocked.
-        self.grant_access(id, service, user, |trouble| {
-            tracing::warn!(release = %id, "{service} can write to files that other releases share: {}", Chain(&trouble));
+        // Only warn if unsharing fails: this start may be a rollback on a full disk, which must not be blocked.
+        self.grant_access(id, service, user, |error| {
+            tracing::warn!(release = %id, "{service} can write to files that other releases share: {}", Chain(&error));
             Ok(())
         })?;
-        if let Err(trouble) = self.set_mtimes(id, service) {
+        if let Err(error) = self.set_mtimes(id, service) {
             // HTTP caches may serve stale pages for longer, but that should not block the start.
-            tracing::warn!(release = %id, "failed to update the release's modification times: {trouble}");
+            tracing::warn!(release = %id, "failed to update the release's modification times: {error}");
         }
         Ok(())
     }
@@ -103,7 +106,7 @@ impl ReleaseDir {
             &self.root_of(id),
             &listing,
             &self.originals,
-            &self.originals.aside(id),
+            &self.originals.modified_dir(id),
             &temp_path,
         )?;
         tracing::warn!(release = %id, ?mended, "restored modified files in a staged release");
@@ -112,11 +115,11 @@ impl ReleaseDir {
 
     fn set_mtimes(&self, id: &ReleaseId, service: &ServiceName) -> Result<(), StoreError> {
         let _guard = self.repair_lock();
-        let path = self.originals.uses();
-        let mut uses = Uses::read(&path)?;
+        let path = self.originals.uses_path();
+        let mut uses = ReleaseUsage::read(&path)?;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let now_secs = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-        let Some(at_secs) = uses.begin(id, service, now_secs) else { return Ok(()) };
+        let Some(at_secs) = uses.record_start(id, service, now_secs) else { return Ok(()) };
         let root = self.root_of(id);
         let listing = match self.originals.listing(id)? {
             Some(listing) => listing,
@@ -125,7 +128,7 @@ impl ReleaseDir {
                 Listing(entries.iter().map(|entry| ListingEntry::new(entry, [0; 32])).collect())
             }
         };
-        uses::set_mtimes(&root, &listing, at_secs)?;
+        usage::set_mtimes(&root, &listing, at_secs)?;
         uses.write(&path)
     }
 }

@@ -22,7 +22,7 @@ const DAMAGE: [(&str, Change); 7] = [
 ];
 
 /// Creates a release with the files that [`DAMAGE`] modifies.
-fn with_data(fixture: &TestStore) -> PathBuf {
+fn release_with_data(fixture: &TestStore) -> PathBuf {
     let root = fixture.release();
     write(&root, "data", "data", 0o644);
     symlink("data", root.join("link")).unwrap();
@@ -43,31 +43,35 @@ fn make_writable(copy: &Path) {
 async fn modified_files_are_restored_without_source() {
     for (case, damage) in DAMAGE {
         let fixture = TestStore::new().await;
-        let (release, copy) = fixture.stage_and_remove_source(&with_data(&fixture)).await;
+        let (release, copy) = fixture.stage_and_remove_source(&release_with_data(&fixture)).await;
         make_writable(&copy);
         damage(&copy);
-        assert_eq!(fixture.begin(&release).await, copy, "{case}");
+        assert_eq!(fixture.prepare_start(&release).await, copy, "{case}");
         fs::remove_dir_all(copy.join("sbin")).ok();
         assert_eq!(fixture.resolve(&copy).await.id, release.id, "{case}: content should be restored");
-        assert!(fixture.names().iter().all(|name| !name.starts_with(".tmp-")), "{case} left something");
+        assert!(fixture.names().iter().all(|name| !name.starts_with(".tmp-")), "{case} left temporary files");
     }
 }
 
 #[tokio::test]
 async fn overwritten_file_is_moved_aside() {
     let fixture = TestStore::new().await;
-    let (release, copy) = fixture.stage_and_remove_source(&with_data(&fixture)).await;
+    let (release, copy) = fixture.stage_and_remove_source(&release_with_data(&fixture)).await;
     for text in ["all that the shop has sold", "and since"] {
         make_writable(&copy);
         fs::write(copy.join("data"), text).unwrap();
         fixture.store.verify(&release.id).await.expect("repairable");
-        assert_eq!(fs::read_to_string(copy.join("data")).unwrap(), text, "the service may be running");
-        fixture.begin(&release).await;
-        let aside = fixture.releases().join(".originals/changed").join(release.id.as_str());
-        let kept: Vec<_> =
-            fs::read_dir(aside).unwrap().map(|entry| entry.unwrap().path().join("data")).collect();
-        let [kept] = &kept[..] else { panic!("{kept:?}") };
-        assert_eq!(fs::read_to_string(kept).unwrap(), text);
+        assert_eq!(
+            fs::read_to_string(copy.join("data")).unwrap(),
+            text,
+            "verify must not replace files that may be in use"
+        );
+        fixture.prepare_start(&release).await;
+        let changed_dir = fixture.releases().join(".originals/changed").join(release.id.as_str());
+        let saved: Vec<_> =
+            fs::read_dir(changed_dir).unwrap().map(|entry| entry.unwrap().path().join("data")).collect();
+        let [saved] = &saved[..] else { panic!("{saved:?}") };
+        assert_eq!(fs::read_to_string(saved).unwrap(), text);
     }
 }
 
@@ -75,7 +79,7 @@ async fn overwritten_file_is_moved_aside() {
 async fn damage_without_repair_copy_requires_restaging() {
     for (case, damage) in DAMAGE {
         let fixture = TestStore::new().await;
-        let root = with_data(&fixture);
+        let root = release_with_data(&fixture);
         let release = fixture.resolve(&root).await;
         fixture.store.stage(&release, &Progress::ignored()).await.expect("release should be staged");
         let copy = fixture.store.verify(&release.id).await.expect("verify");
@@ -100,7 +104,7 @@ async fn damage_without_repair_copy_requires_restaging() {
 
         fs::rename(&hidden, &root).unwrap();
         fixture.store.stage(&release, &Progress::ignored()).await.expect(case);
-        fixture.begin(&release).await;
+        fixture.prepare_start(&release).await;
         assert!(copy.join("uploaded").exists(), "{case}: an added file was removed");
         assert!(fixture.store.staged().await.unwrap().contains(&release.id), "{case}");
     }
@@ -136,12 +140,12 @@ fn change_between_scan_and_read_is_detected() {
 
 #[tokio::test]
 async fn repair_copies_respect_free_space_limit() {
-    for (copies_leave_percent, kept) in [(0, 1), (100, 0)] {
+    for (copies_leave_percent, expected_copies) in [(0, 1), (100, 0)] {
         let fixture = TestStore::with_limits(Limits { copies_leave_percent, ..Limits::default() }).await;
         let (release, _) = fixture.stage_and_remove_source(&fixture.release()).await;
         let copies = || fs::read_dir(fixture.releases().join(".originals/files")).unwrap().count();
-        assert_eq!(copies(), kept, "bin/serve, where there is room");
+        assert_eq!(copies(), expected_copies, "bin/serve should be copied only if there is room");
         fixture.store.collect(&[release.id].into()).await.expect("collect");
-        assert_eq!(copies(), kept);
+        assert_eq!(copies(), expected_copies);
     }
 }

@@ -1,4 +1,4 @@
-//! Access to private files. Switching users needs root, so otherwise only the modes are checked.
+//! Access to private files. Switching users needs root; without root, only the file modes are checked.
 
 use std::{os::unix::process::CommandExt as _, process::Command};
 
@@ -6,8 +6,8 @@ use model::ServiceName;
 
 use super::*;
 
-const WWW: u32 = 3_999_001;
-const API: u32 = 3_999_002;
+const WEB_UID: u32 = 3_999_001;
+const API_UID: u32 = 3_999_002;
 const OTHER_USER: u32 = 3_999_003;
 
 fn may_read(user: u32, path: &Path) -> bool {
@@ -20,7 +20,7 @@ fn service(name: &str) -> ServiceName {
 }
 
 /// Stages a release with a private file, directory and executable, and one public file.
-async fn with_secrets(fixture: &TestStore) -> (Release, PathBuf) {
+async fn stage_private_files(fixture: &TestStore) -> (Release, PathBuf) {
     let root = fixture.release();
     fs::create_dir(root.join("keys")).unwrap();
     write(&root, "keys/customer", "of the customer", 0o644);
@@ -38,7 +38,7 @@ const SECRETS: [&str; 3] = ["master.key", "keys/customer", "bin/serve"];
 #[ignore = "needs root"]
 async fn only_service_users_can_read_private_files() {
     let fixture = TestStore::new().await;
-    let (release, copy) = with_secrets(&fixture).await;
+    let (release, copy) = stage_private_files(&fixture).await;
     assert_eq!(
         ["master.key", "keys", "bin/serve", "page"].map(|path| mode(&copy.join(path))),
         [0o400, 0o500, 0o500, 0o444]
@@ -46,8 +46,8 @@ async fn only_service_users_can_read_private_files() {
     if !rustix::process::geteuid().is_root() {
         return eprintln!("skipped: it needs root");
     }
-    let check = |readers: &[u32], when: &str| {
-        for user in [WWW, API, OTHER_USER] {
+    let assert_readers = |readers: &[u32], when: &str| {
+        for user in [WEB_UID, API_UID, OTHER_USER] {
             for path in SECRETS {
                 assert_eq!(
                     may_read(user, &copy.join(path)),
@@ -58,31 +58,31 @@ async fn only_service_users_can_read_private_files() {
             assert!(may_read(user, &copy.join("page")), "{user} {when}");
         }
     };
-    check(&[], "before any service uses it");
+    assert_readers(&[], "before any service uses it");
     let grant_access = async |name, user| {
         fixture.store.grant_access(&release.id, &service(name), user).await.expect("grant access");
     };
-    grant_access("web", Some(WWW)).await;
-    check(&[WWW], "with one service");
-    grant_access("api", Some(API)).await;
-    check(&[WWW, API], "with two services");
-    grant_access("web", Some(API)).await;
-    check(&[API], "after a service changes its user");
+    grant_access("web", Some(WEB_UID)).await;
+    assert_readers(&[WEB_UID], "with one service");
+    grant_access("api", Some(API_UID)).await;
+    assert_readers(&[WEB_UID, API_UID], "with two services");
+    grant_access("web", Some(API_UID)).await;
+    assert_readers(&[API_UID], "after a service changes its user");
     grant_access("web", None).await;
     grant_access("api", None).await;
-    check(&[], "when both run as the agent's user");
+    assert_readers(&[], "when both run as the agent's user");
 }
 
 #[tokio::test]
 async fn restored_files_stay_private() {
     let fixture = TestStore::new().await;
-    let (release, copy) = with_secrets(&fixture).await;
+    let (release, copy) = stage_private_files(&fixture).await;
     fs::set_permissions(&copy, Permissions::from_mode(0o755)).unwrap();
     fs::remove_file(copy.join("master.key")).unwrap();
     atomicfile::remove_tree(&copy.join("keys")).unwrap();
-    fixture.begin(&release).await;
+    fixture.prepare_start(&release).await;
     assert_eq!(["master.key", "keys", "page"].map(|path| mode(&copy.join(path))), [0o400, 0o500, 0o444]);
-    assert_eq!(mode(&fixture.releases().join(".originals")), 0o700, "its copy is private, too");
+    assert_eq!(mode(&fixture.releases().join(".originals")), 0o700, "repair copies should be private too");
 }
 
 #[tokio::test]
@@ -95,15 +95,16 @@ async fn file_capabilities_are_kept() {
     let root = fixture.release();
     write(&root, "bin/web", "a program", 0o755);
     let name = "security.capability";
-    let port_80 = [1, 0, 0, 2, 0, 4, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
-    rustix::fs::setxattr(root.join("bin/web"), name, &port_80, rustix::fs::XattrFlags::empty()).unwrap();
+    let net_bind_service = [1, 0, 0, 2, 0, 4, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
+    rustix::fs::setxattr(root.join("bin/web"), name, &net_bind_service, rustix::fs::XattrFlags::empty())
+        .unwrap();
     let (release, copy) = fixture.stage_and_remove_source(&root).await;
-    let of = |path: &Path| {
+    let capabilities = |path: &Path| {
         let mut value = [0; 64];
         rustix::fs::getxattr(path, name, &mut value).map(|length| value[..length].to_vec())
     };
-    assert_eq!(of(&copy.join("bin/web")).unwrap(), port_80);
+    assert_eq!(capabilities(&copy.join("bin/web")).unwrap(), net_bind_service);
     fs::remove_file(copy.join("bin/web")).unwrap();
-    fixture.begin(&release).await;
-    assert_eq!(of(&copy.join("bin/web")).unwrap(), port_80);
+    fixture.prepare_start(&release).await;
+    assert_eq!(capabilities(&copy.join("bin/web")).unwrap(), net_bind_service);
 }

@@ -4,13 +4,13 @@ fn lines(text: &str) -> Vec<String> {
     text.lines().map(str::to_owned).collect()
 }
 
-fn key(name: &str) -> Settings {
+fn trusting_key(name: &str) -> Settings {
     Settings { keys: vec![format!("{name}:AAAA")], ..Settings::default() }
 }
 
 #[test]
 fn path_info_parses_list_and_map_formats() {
-    let here = Info { signed_by: vec!["lab-1".into()], content_addressed: false };
+    let expected = Info { signed_by: vec!["lab-1".into()], content_addressed: false };
     let old = r#"[{"path":"/s/a","valid":false},
         {"path":"/s/b","narHash":"sha256-x","narSize":8,"references":[],"signatures":["lab-1:sig=="]}]"#;
     let new =
@@ -18,7 +18,7 @@ fn path_info_parses_list_and_map_formats() {
     for json in [old, new] {
         let found = path_infos(json).unwrap();
         assert_eq!(found["/s/a"], None, "{json}");
-        assert_eq!(found["/s/b"], Some(here.clone()), "{json}");
+        assert_eq!(found["/s/b"], Some(expected.clone()), "{json}");
     }
     let fixed = path_infos(r#"[{"path":"/s/c","narHash":"x","ca":"fixed:r:sha256:1"}]"#).unwrap();
     assert!(fixed["/s/c"].as_ref().unwrap().content_addressed);
@@ -29,14 +29,14 @@ fn path_info_parses_list_and_map_formats() {
 #[test]
 fn trust_depends_on_keys_and_cache_settings() {
     let signed = Info { signed_by: vec!["other".into(), "lab-1".into()], content_addressed: false };
-    assert!(key("lab-1").trusts("file:///c", &signed));
-    assert!(!key("lab").trusts("file:///c", &signed));
-    assert!(key("lab").trusts("file:///c?priority=3&trusted=true", &signed));
-    assert!(key("lab").trusts("file:///c?trusted=yes", &signed));
-    assert!(!key("lab").trusts("file:///c?trusted=false", &signed));
-    assert!(key("lab").trusts("file:///c", &Info { content_addressed: true, ..signed.clone() }));
-    assert!(Settings { accepts_unsigned: true, ..key("lab") }.trusts("file:///c", &Info::default()));
-    assert!(!key("lab").trusts("file:///c", &Info::default()));
+    assert!(trusting_key("lab-1").trusts("file:///c", &signed));
+    assert!(!trusting_key("lab").trusts("file:///c", &signed));
+    assert!(trusting_key("lab").trusts("file:///c?priority=3&trusted=true", &signed));
+    assert!(trusting_key("lab").trusts("file:///c?trusted=yes", &signed));
+    assert!(!trusting_key("lab").trusts("file:///c?trusted=false", &signed));
+    assert!(trusting_key("lab").trusts("file:///c", &Info { content_addressed: true, ..signed.clone() }));
+    assert!(Settings { accepts_unsigned: true, ..trusting_key("lab") }.trusts("file:///c", &Info::default()));
+    assert!(!trusting_key("lab").trusts("file:///c", &Info::default()));
 }
 
 #[test]
@@ -47,8 +47,8 @@ fn settings_parse_lists_and_strings() {
         Settings { caches: vec!["a".into(), "b".into()], keys: vec!["k:1".into()], accepts_unsigned: false };
     assert_eq!(Settings::read(list), Ok(expected.clone()));
     assert_eq!(Settings::read(text), Ok(expected));
-    let loose = Settings::read(r#"{"require-sigs":{"value":false}}"#).unwrap();
-    assert!(loose.accepts_unsigned && loose.caches.is_empty());
+    let permissive = Settings::read(r#"{"require-sigs":{"value":false}}"#).unwrap();
+    assert!(permissive.accepts_unsigned && permissive.caches.is_empty());
 }
 
 #[test]

@@ -76,6 +76,6 @@ fn listing_url_depends_on_cache_scheme() {
         ("ssh-ng://host", None),
         ("daemon", None),
     ] {
-        assert_eq!(location("bin").listing(cache), expected, "{cache}");
+        assert_eq!(location("bin").listing_url(cache), expected, "{cache}");
     }
 }

@@ -45,9 +45,9 @@ impl PathInfo {
 
     /// Renders the path's narinfo. The receiver generates it, so that a sender cannot choose its `URL` field.
     fn narinfo(&self, path: &StorePath, is_root: bool) -> io::Result<String> {
-        let mut words =
+        let mut fields =
             self.references.iter().chain(&self.signatures).chain(&self.ca).chain([&self.nar_hash]);
-        if words.any(|word| word.contains(char::is_control)) {
+        if fields.any(|field| field.contains(char::is_control)) {
             return Err(invalid(format!("the metadata of {path} contains a control character")));
         }
         let references: Vec<&str> =
@@ -87,22 +87,23 @@ pub(super) fn write(
 ) -> io::Result<()> {
     let mut out = zstd::Encoder::new(to, zstd::DEFAULT_COMPRESSION_LEVEL)?;
     out.write_all(&[MAGIC, &serde_json::to_vec(paths)?, b"\n"].concat())?;
-    let mut so_far = StageProgress { bytes: total_bytes(paths), ..StageProgress::default() };
+    let mut totals = StageProgress { bytes: total_bytes(paths), ..StageProgress::default() };
     for info in paths {
         let mut child = dump(&info.path).stderr(Stdio::null()).spawn()?;
-        let (mut nar, end) = (child.stdout.take().expect("piped"), so_far.bytes_done + info.nar_size);
+        let mut nar = child.stdout.take().expect("piped");
+        let end = totals.bytes_done + info.nar_size;
         let copied = loop {
             match io::copy(&mut nar.by_ref().take(PROGRESS_STEP_BYTES), &mut out) {
-                Ok(bytes @ 1..) => so_far.bytes_done += bytes,
-                ended => break ended,
+                Ok(bytes @ 1..) => totals.bytes_done += bytes,
+                result => break result,
             }
-            progress.report(so_far);
+            progress.report(totals);
         };
         // Close the pipe, so that the child exits even after a failed write.
         drop(nar);
         let status = child.wait()?;
         copied?;
-        if !status.success() || so_far.bytes_done != end {
+        if !status.success() || totals.bytes_done != end {
             return Err(invalid(format!(
                 "{0} is damaged; check it with `nix-store --verify-path {0}`",
                 info.path
@@ -121,7 +122,8 @@ pub(super) struct Reader {
 impl Reader {
     pub(super) fn open(parcel: impl Read + 'static) -> io::Result<Self> {
         let mut input = BufReader::new(zstd::Decoder::new(parcel)?);
-        let (mut magic, mut list) = ([0; MAGIC.len()], Vec::new());
+        let mut magic = [0; MAGIC.len()];
+        let mut list = Vec::new();
         input.read_exact(&mut magic)?;
         if magic != MAGIC {
             return Err(invalid("it is not a Nix closure"));

@@ -29,7 +29,7 @@ impl LocalClosure {
         let store_dir = Path::new(path).parent().unwrap_or(Path::new("/")).to_owned();
         let fault = |verb: &'static str| move |error: StoreError| error.into_fault(&format!("{verb} {path}"));
         let root = StorePath::parse(&store_dir, path).map_err(StoreError::NotAPath).map_err(fault("read"))?;
-        let nix = Nix::new(Options { store_dir, ..Options::of(scratch) });
+        let nix = Nix::new(Options { store_dir, ..Options::in_folder(scratch) });
         if let Some(key) = key {
             let sign = Invocation::nix(READ_CLOSURE_TIMEOUT).args([
                 "store",

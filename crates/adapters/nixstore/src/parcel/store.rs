@@ -12,7 +12,7 @@ use ports::{
     Fault, Parcels,
     fault::Chain,
     parcels::{ClosurePath, Extent, Imported, Missing},
-    store::{NotARelease, Progress, Target},
+    store::{Progress, ResolveSourceError, Target},
 };
 
 use super::{
@@ -46,8 +46,8 @@ impl Inner {
                 .map_err(StoreError::NotAPath)?
                 .as_str()]);
         }
-        let printed = self.nix.output(invocation).await?;
-        let absent: BTreeSet<&str> = printed.lines().collect();
+        let output = self.nix.output(invocation).await?;
+        let absent: BTreeSet<&str> = output.lines().collect();
         Ok(paths.iter().filter(|entry| absent.contains(entry.path.as_str())).collect())
     }
 
@@ -59,12 +59,13 @@ impl Inner {
     }
 
     async fn missing(&self, release: &ReleaseId, closure: &[ClosurePath]) -> Result<Vec<String>, StoreError> {
-        let (settings, root) = (self.settings().await?, self.path_of(release)?);
+        let settings = self.settings().await?;
+        let root = self.path_of(release)?;
         let mut missing = self.absent(closure).await?;
         let present =
             closure.iter().filter(|entry| !missing.contains(entry) && is_trusted(&settings, &root, entry));
         let unsigned =
-            self.unsigned_here(&settings, present.map(|entry| entry.path.as_str()).collect()).await?;
+            self.locally_unsigned(&settings, present.map(|entry| entry.path.as_str()).collect()).await?;
         let (cached, unreachable) =
             self.cached(&missing.iter().map(|entry| entry.path.as_str()).collect::<Vec<_>>()).await;
         missing.retain(|entry| !cached.contains(&entry.path));
@@ -76,8 +77,13 @@ impl Inner {
         Ok(missing.into_iter().map(|entry| entry.path.clone()).chain(unsigned).collect())
     }
 
-    /// The valid `paths` whose local copy has no trusted signature. Other hosts would reject that copy.
-    async fn unsigned_here(&self, settings: &Settings, paths: Vec<&str>) -> Result<Vec<String>, StoreError> {
+    /// Returns those `paths`, all in the local store, that have no trusted signature there. Other hosts would reject
+    /// them if this host exported them.
+    async fn locally_unsigned(
+        &self,
+        settings: &Settings,
+        paths: Vec<&str>,
+    ) -> Result<Vec<String>, StoreError> {
         if paths.is_empty() {
             return Ok(Vec::new());
         }
@@ -98,10 +104,13 @@ impl Inner {
         release: &ReleaseId,
         parcel: Box<dyn Read + Send>,
     ) -> Result<StorePath, StoreError> {
-        let (root, folder) = (self.path_of(release)?, self.options.cache_dir.join(INCOMING));
+        let root = self.path_of(release)?;
+        let folder = self.options.cache_dir.join(INCOMING);
         let _guard = self.nix_lock.lock().await;
         let unpack = {
-            let (store, root, folder) = (self.clone(), root.clone(), folder.clone());
+            let store = self.clone();
+            let root = root.clone();
+            let folder = folder.clone();
             move || store.unpack(&root, parcel, &folder)
         };
         let imported = async { self.substitute(&root, &blocking(unpack).await?, &folder).await }.await;
@@ -142,7 +151,8 @@ impl Inner {
         received: &[ClosurePath],
         folder: &Path,
     ) -> Result<(), StoreError> {
-        let (settings, absent) = (self.settings().await?, self.absent(received).await?);
+        let settings = self.settings().await?;
+        let absent = self.absent(received).await?;
         check_signers(&settings, root, &absent)?;
         let cache = format!("file://{}", folder.display());
         let caches = [std::slice::from_ref(&cache), &settings.caches].concat();
@@ -175,7 +185,7 @@ impl Inner {
         {
             tracing::warn!("cannot add signatures to store paths that this host has: {}", Chain(&error));
         }
-        // An uploaded path is in no cache, so a parcel is the only way to repair it.
+        // Uploaded paths are not in any binary cache, so repair damaged ones now, while the parcel's copy is available.
         self.repair(&present, Some(&caches)).await
     }
 
@@ -191,7 +201,8 @@ impl Inner {
                 let in_base = self.paths_of_base(&base).await.unwrap_or_default();
                 paths.retain(|info| !in_base.contains(&info.path));
             }
-            // Nix queries caches only for paths that the store lacks, so use an empty store.
+            // Omit the paths that the receiver can fetch from a cache. Nix queries caches only for paths that its store
+            // lacks, so run the query against an empty store.
             let empty = self.options.cache_dir.join("empty").display().to_string();
             let mut args = vec!["--store", &empty, "--option", "gc-reserved-space", "0"];
             args.extend(paths.iter().map(|info| info.path.as_str()));
@@ -217,7 +228,7 @@ fn is_trusted(settings: &Settings, root: &StorePath, entry: &ClosurePath) -> boo
     settings.trusts("", &Info { signed_by: entry.signed_by.clone(), content_addressed })
 }
 
-fn refusal(release: &ReleaseId, error: StoreError) -> NotARelease {
+fn classify_error(release: &ReleaseId, error: StoreError) -> ResolveSourceError {
     let next = match error {
         StoreError::NotSigned { .. } => {
             Some("push again with `--nix-key FILE`, where FILE has the secret key of a trusted key")
@@ -225,7 +236,7 @@ fn refusal(release: &ReleaseId, error: StoreError) -> NotARelease {
         _ => error.push_advice(),
     };
     match next {
-        Some(next) => NotARelease::Invalid {
+        Some(next) => ResolveSourceError::Invalid {
             source_name: release.to_string(),
             problem: error.to_string(),
             next: next.into(),
@@ -248,11 +259,12 @@ impl Parcels for Store {
         release: &ReleaseId,
         _bases: &[ReleaseId],
         closure: &[ClosurePath],
-    ) -> Result<Option<Missing>, NotARelease> {
+    ) -> Result<Option<Missing>, ResolveSourceError> {
         if closure.is_empty() {
             return Ok(None);
         }
-        let missing = self.inner.missing(release, closure).await.map_err(|error| refusal(release, error))?;
+        let missing =
+            self.inner.missing(release, closure).await.map_err(|error| classify_error(release, error))?;
         Ok(Some(Missing::StorePaths(missing)))
     }
 
@@ -261,10 +273,11 @@ impl Parcels for Store {
         release: &ReleaseId,
         _bases: &[ReleaseId],
         parcel: Box<dyn Read + Send>,
-    ) -> Result<Imported, NotARelease> {
-        let path = self.inner.import(release, parcel).await.map_err(|error| refusal(release, error))?;
-        let uploaded =
-            content::release(&path, self.inner.options.target).map_err(|error| refusal(release, error));
+    ) -> Result<Imported, ResolveSourceError> {
+        let path =
+            self.inner.import(release, parcel).await.map_err(|error| classify_error(release, error))?;
+        let uploaded = content::release(&path, self.inner.options.target)
+            .map_err(|error| classify_error(release, error));
         let release = uploaded.map(|it| Release { source: release.upload_source(), ..it });
         // The parcel omits paths that this store already had, which other hosts may lack.
         Ok(Imported { release, suits_other_hosts: false })

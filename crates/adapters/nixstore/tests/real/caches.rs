@@ -48,31 +48,31 @@ pub(crate) fn start_with_handle(behaviour: Behaviour) -> Cache {
     let listener = TcpListener::bind("127.0.0.1:0").expect("bind a loopback port");
     let address = format!("http://{}", listener.local_addr().expect("local address"));
     let cache = Cache { address, ..Cache::default() };
-    let watched = cache.clone();
+    let handle = cache.clone();
     thread::spawn(move || {
         for stream in listener.incoming().flatten() {
             cache.connections.fetch_add(1, Relaxed);
             if !cache.is_down.load(Relaxed) {
                 let behaviour = behaviour.clone();
                 let cache = cache.clone();
-                thread::spawn(move || answer(stream, &behaviour, &cache));
+                thread::spawn(move || serve(stream, &behaviour, &cache));
             }
         }
     });
-    watched
+    handle
 }
 
 /// The URL of a closed port.
-pub(crate) fn closed() -> String {
+pub(crate) fn closed_url() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("bind a loopback port");
     format!("http://{}", listener.local_addr().expect("local address"))
 }
 
-fn answer(mut stream: TcpStream, behaviour: &Behaviour, cache: &Cache) {
-    const SMALL: usize = 64 * 1024;
+fn serve(mut stream: TcpStream, behaviour: &Behaviour, cache: &Cache) {
+    const SMALL_FILE_BYTES: usize = 64 * 1024;
     const GZIP: &[u8] = &[0x1f, 0x8b];
     let mut reader = BufReader::new(stream.try_clone().expect("clone the stream"));
-    while let Some((method, path)) = request(&mut reader) {
+    while let Some((method, path)) = read_request(&mut reader) {
         let folder = match behaviour {
             Behaviour::Unresponsive => hang(),
             Behaviour::Denies(_) if path != "/nix-cache-info" => {
@@ -94,11 +94,11 @@ fn answer(mut stream: TcpStream, behaviour: &Behaviour, cache: &Cache) {
         let _ = stream.write_all(head.as_bytes());
         match behaviour {
             _ if method == "HEAD" => (),
-            Behaviour::Stalls { after, .. } if content.len() > SMALL => {
+            Behaviour::Stalls { after, .. } if content.len() > SMALL_FILE_BYTES => {
                 let _ = stream.write_all(&content[..(*after).min(content.len())]);
                 hang()
             }
-            Behaviour::Slow { step, .. } if content.len() > SMALL => {
+            Behaviour::Slow { step, .. } if content.len() > SMALL_FILE_BYTES => {
                 for part in content.chunks(*step) {
                     if stream.write_all(part).is_err() {
                         return;
@@ -122,13 +122,13 @@ fn hang() -> ! {
 }
 
 /// Method and path of the next request.
-fn request(reader: &mut BufReader<TcpStream>) -> Option<(String, String)> {
+fn read_request(reader: &mut BufReader<TcpStream>) -> Option<(String, String)> {
     let mut first = String::new();
     reader.read_line(&mut first).ok().filter(|read| *read > 0)?;
     let mut line = String::new();
     while reader.read_line(&mut line).ok()? > 2 {
         line.clear();
     }
-    let mut words = first.split(' ');
-    Some((words.next()?.to_owned(), words.next()?.to_owned()))
+    let mut fields = first.split(' ');
+    Some((fields.next()?.to_owned(), fields.next()?.to_owned()))
 }

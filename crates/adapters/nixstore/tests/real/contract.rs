@@ -26,7 +26,7 @@ impl Fixture for TestStore {
     }
     async fn add(&self, migrates: bool) -> String {
         let migrate = if migrates { "true" } else { "" };
-        self.nix.offer(&Recipe { migrate: migrate.into(), ..Recipe::default() })
+        self.nix.build_into_cache(&Recipe { migrate: migrate.into(), ..Recipe::default() })
     }
     async fn not_a_release(&self) -> String {
         let folder = self.nix.path("empty");

@@ -30,7 +30,7 @@ impl Drop for Daemon {
 
 /// Starts a daemon, and returns options that use it. Wrapper scripts set `NIX_REMOTE`, because all tests share the
 /// process environment. The daemon and its clients use the test's `nix.conf`.
-pub(crate) fn through_daemon(nix: &TestNix, trusted: &str) -> (Daemon, Options) {
+pub(crate) fn start_daemon(nix: &TestNix, trusted: &str) -> (Daemon, Options) {
     let socket = nix.path("nix/var/nix/daemon-socket/socket");
     let mut daemon = nix.command("nix-daemon");
     daemon.args(["--option", "trusted-users", trusted]);
@@ -58,7 +58,7 @@ pub(crate) fn through_daemon(nix: &TestNix, trusted: &str) -> (Daemon, Options) 
 async fn store_works_through_daemon() {
     let nix = TestNix::new();
     let (shared, one, two) = publish_related(&nix);
-    let (_daemon, options) = through_daemon(&nix, "*");
+    let (_daemon, options) = start_daemon(&nix, "*");
     let store = Store::open(options).unwrap();
     let first = resolve_and_stage(&store, &one).await;
     let second = resolve_and_stage(&store, &two).await;
@@ -69,21 +69,21 @@ async fn store_works_through_daemon() {
     store.stage(&second, &Progress::ignored()).await.expect("restaging should succeed");
     store.verify(&first.id).await.expect("verify");
     for _ in 0..world::KEEP {
-        resolve_and_stage(&store, &nix.offer(&Recipe::default())).await;
+        resolve_and_stage(&store, &nix.build_into_cache(&Recipe::default())).await;
     }
     let removed = store.collect(&BTreeSet::new()).await.unwrap();
     assert_eq!(removed, [first.id, second.id]);
     assert!(!nix.is_valid(&one) && !nix.is_valid(&shared));
-    let none = format!("{}/00000000000000000000000000000000-none", nix.store_dir().display());
-    let text = format!("{:?}", store.resolve(&none).await.expect_err("unknown path"));
+    let unknown_path = format!("{}/00000000000000000000000000000000-none", nix.store_dir().display());
+    let text = format!("{:?}", store.resolve(&unknown_path).await.expect_err("unknown path"));
     assert!(text.contains("is not in any cache that this host uses"), "{text}");
 }
 
 /// Simulates a non-root agent that takes its caches and keys from `nix.conf`.
-fn untrusted(nix: &TestNix, cache: &str) -> (Daemon, Store) {
+fn untrusted_store(nix: &TestNix, cache: &str) -> (Daemon, Store) {
     let conf = format!("substituters = {cache}\ntrusted-public-keys = {}\n", nix.key);
     fs::write(nix.path("etc/nix.conf"), conf).unwrap();
-    let (daemon, options) = through_daemon(nix, "nobody");
+    let (daemon, options) = start_daemon(nix, "nobody");
     let options = Options { substituters: None, trusted_public_keys: None, ..options };
     (daemon, Store::open(options).unwrap())
 }
@@ -99,8 +99,8 @@ async fn stage_error(store: &Store, release: &Release) -> String {
 async fn untrusted_user_gets_accurate_cache_errors() {
     let nix = TestNix::new();
     let cache = caches::start(Behaviour::Serves(nix.path("cache")));
-    let (_daemon, store) = untrusted(&nix, &cache);
-    let path = nix.offer(&Recipe::default());
+    let (_daemon, store) = untrusted_store(&nix, &cache);
+    let path = nix.build_into_cache(&Recipe::default());
     let release = store.resolve(&path).await.expect("path should be in the cache");
     let info = nix.path(&format!("cache/{}.narinfo", test_nix::hash(&path)));
     let aside = nix.path("aside");
@@ -115,14 +115,14 @@ async fn untrusted_user_gets_accurate_cache_errors() {
         text.contains("remembers a failed lookup for up to an hour") && text.contains("trusted-users"),
         "{text}"
     );
-    resolve_and_stage(&store, &nix.offer(&Recipe::default())).await;
+    resolve_and_stage(&store, &nix.build_into_cache(&Recipe::default())).await;
 }
 
 #[tokio::test]
 async fn repair_requires_trusted_user() {
     let nix = TestNix::new();
-    let (_daemon, store) = untrusted(&nix, &nix.cache());
-    let path = nix.offer(&Recipe::default());
+    let (_daemon, store) = untrusted_store(&nix, &nix.cache());
+    let path = nix.build_into_cache(&Recipe::default());
     let release = resolve_and_stage(&store, &path).await;
     nix.tamper(&path);
     let fault =
@@ -137,9 +137,9 @@ async fn repair_requires_trusted_user() {
 #[tokio::test]
 async fn stopped_daemon_is_a_transient_fault() {
     let nix = TestNix::new();
-    let (daemon, options) = through_daemon(&nix, "*");
+    let (daemon, options) = start_daemon(&nix, "*");
     let store = Store::open(options).unwrap();
-    let release = resolve_and_stage(&store, &nix.offer(&Recipe::default())).await;
+    let release = resolve_and_stage(&store, &nix.build_into_cache(&Recipe::default())).await;
     drop(daemon);
     let fault = store.verify(&release.id).await.expect_err("verification should fail without the daemon");
     assert_eq!(fault.kind, FaultKind::Transient, "{}", Chain(&fault));

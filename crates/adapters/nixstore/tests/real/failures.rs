@@ -7,7 +7,7 @@ use nixstore::{Options, Store};
 use ports::{
     FaultKind, ReleaseStore as _,
     fault::Chain,
-    store::{NotARelease, Progress},
+    store::{Progress, ResolveSourceError},
 };
 
 use crate::{
@@ -39,7 +39,7 @@ async fn stage_error(store: &Store, path: &str) -> (FaultKind, String) {
 /// Expects the push to be rejected. Returns the problem and the advice.
 async fn resolve_error(store: &Store, source: &str) -> (String, String) {
     match store.resolve(source).await {
-        Err(NotARelease::Invalid { source_name, problem, next }) => {
+        Err(ResolveSourceError::Invalid { source_name, problem, next }) => {
             assert_eq!(source_name, source);
             (problem, next)
         }
@@ -66,10 +66,10 @@ async fn missing_path_fails_until_published() {
     let store = store_with(&nix, |options| options.substituters.as_mut().unwrap().push(second.clone()));
     let path = nix.build(&Recipe::default());
     nix.sign(&path, "cache-1");
-    let kept = nix.path("kept");
-    let kept_cache = format!("file://{}", kept.display());
-    nix.run("nix", &["copy", "--to", &kept_cache, &path]);
-    nix.forget();
+    let backup = nix.path("kept");
+    let backup_cache = format!("file://{}", backup.display());
+    nix.run("nix", &["copy", "--to", &backup_cache, &path]);
+    nix.collect_garbage();
     fs::create_dir_all(nix.path("empty")).unwrap();
     fs::write(nix.path("empty/nix-cache-info"), format!("StoreDir: {}\n", nix.store_dir().display()))
         .unwrap();
@@ -83,11 +83,11 @@ async fn missing_path_fails_until_published() {
     assert_contains(&text, &["is not in any cache that this host uses", &nix.cache(), &second, "publish"]);
 
     // The miss is not cached, so the path is found right after it is published.
-    nix.run("nix", &["copy", "--from", &kept_cache, "--no-check-sigs", &path]);
+    nix.run("nix", &["copy", "--from", &backup_cache, "--no-check-sigs", &path]);
     nix.publish(&path);
-    nix.forget();
-    let found = store.resolve(&path).await.expect("path should be in the cache");
-    store.stage(&found, &Progress::ignored()).await.expect("path should be in the cache");
+    nix.collect_garbage();
+    let resolved = store.resolve(&path).await.expect("path should be in the cache");
+    store.stage(&resolved, &Progress::ignored()).await.expect("path should be in the cache");
 }
 
 #[tokio::test]
@@ -98,11 +98,11 @@ async fn missing_dependency_is_reported() {
     let path = nix.build(&Recipe { needs: Some(dependency.clone()), ..Recipe::default() });
     nix.sign(&path, "cache-1");
     nix.publish(&path);
-    nix.forget();
+    nix.collect_garbage();
     let info = format!("cache/{}.narinfo", test_nix::hash(&dependency));
     fs::remove_file(nix.path(&info)).expect("remove the narinfo file");
-    let found = store.resolve(&path).await.expect("path should be in the cache");
-    assert_eq!(found, release(&path));
+    let resolved = store.resolve(&path).await.expect("path should be in the cache");
+    assert_eq!(resolved, release(&path));
     let (kind, text) = stage_error(&store, &path).await;
     assert_eq!(kind, FaultKind::Transient, "{text}");
     assert_contains(&text, &[&format!("{dependency} is not in any cache")]);
@@ -138,7 +138,7 @@ async fn unsigned_and_untrusted_paths_have_distinct_errors() {
 }
 
 async fn resolve_error_after_gc(nix: &TestNix, store: &Store, path: &str) -> (String, String) {
-    nix.forget();
+    nix.collect_garbage();
     resolve_error(store, path).await
 }
 
@@ -148,7 +148,7 @@ async fn different_key_with_trusted_name_is_rejected() {
     let store = world::store(&nix);
     // The store still trusts the original key with this name.
     nix.new_key("cache-1");
-    let path = nix.offer(&Recipe::default());
+    let path = nix.build_into_cache(&Recipe::default());
     let (kind, text) = stage_error(&store, &path).await;
     assert_eq!(kind, FaultKind::Permanent, "{text}");
     assert_contains(
@@ -164,11 +164,12 @@ async fn different_key_with_trusted_name_is_rejected() {
 #[tokio::test]
 async fn closed_and_unresponsive_caches_are_reported() {
     let nix = TestNix::new();
-    let path = nix.offer(&Recipe::default());
-    for (cache, why) in [(caches::closed(), "connect"), (caches::start(Behaviour::Unresponsive), "ime")] {
+    let path = nix.build_into_cache(&Recipe::default());
+    // "ime" matches both "Timeout" and "timed out".
+    for (cache, why) in [(caches::closed_url(), "connect"), (caches::start(Behaviour::Unresponsive), "ime")] {
         let store = store_with(&nix, |options| options.substituters = Some(vec![cache.clone()]));
         match store.resolve(&path).await {
-            Err(NotARelease::Fault(fault)) => {
+            Err(ResolveSourceError::Fault(fault)) => {
                 assert_contains(&Chain(&fault).to_string(), &["is not in any reachable cache", &cache]);
             }
             other => panic!("{cache} gave {other:?}"),
@@ -178,7 +179,7 @@ async fn closed_and_unresponsive_caches_are_reported() {
         assert_contains(&text, &["is not in any reachable cache", &cache, why]);
     }
     // One reachable cache is enough.
-    let both = vec![caches::closed(), nix.cache()];
+    let both = vec![caches::closed_url(), nix.cache()];
     let store = store_with(&nix, |options| options.substituters = Some(both));
     store.stage(&release(&path), &Progress::ignored()).await.expect("staging should use the second cache");
 }
@@ -186,7 +187,7 @@ async fn closed_and_unresponsive_caches_are_reported() {
 #[tokio::test]
 async fn unresponsive_cache_is_awaited_only_once() {
     let nix = TestNix::new();
-    let path = nix.offer(&Recipe::default());
+    let path = nix.build_into_cache(&Recipe::default());
     let unresponsive = caches::start_with_handle(Behaviour::Unresponsive);
     let both = vec![unresponsive.address.clone(), nix.cache()];
     let store = store_with(&nix, |options| options.substituters = Some(both));
@@ -201,8 +202,8 @@ async fn cache_going_down_does_not_block_staging() {
     let first = caches::start_with_handle(Behaviour::Serves(nix.path("cache")));
     let both = vec![first.address.clone(), nix.cache()];
     let store = store_with(&nix, |options| options.substituters = Some(both));
-    let one = nix.offer(&Recipe::default());
-    let two = nix.offer(&Recipe::default());
+    let one = nix.build_into_cache(&Recipe::default());
+    let two = nix.build_into_cache(&Recipe::default());
     store.stage(&release(&one), &Progress::ignored()).await.expect("path should be in the cache");
     assert_ne!(first.connections.load(Relaxed), 0, "Nix does not know the first cache");
     first.is_down.store(true, Relaxed);
@@ -212,7 +213,7 @@ async fn cache_going_down_does_not_block_staging() {
 #[tokio::test]
 async fn missing_path_error_mentions_cache_access() {
     let nix = TestNix::new();
-    let path = nix.offer(&Recipe::default());
+    let path = nix.build_into_cache(&Recipe::default());
     let cache = caches::start(Behaviour::Denies(nix.path("cache")));
     let store = store_with(&nix, |options| options.substituters = Some(vec![cache.clone()]));
     let (_, text) = stage_error(&store, &path).await;
@@ -222,7 +223,7 @@ async fn missing_path_error_mentions_cache_access() {
 #[tokio::test]
 async fn stalled_download_fails_and_retry_succeeds() {
     let nix = TestNix::new();
-    let path = nix.offer(&Recipe { pad: 4, ..Recipe::default() });
+    let path = nix.build_into_cache(&Recipe { pad: 4, ..Recipe::default() });
     let behaviour = Behaviour::Stalls { folder: nix.path("cache"), after: 100_000 };
     let cache = caches::start(behaviour);
     let store = store_with(&nix, |options| options.substituters = Some(vec![cache.clone()]));
@@ -237,7 +238,7 @@ async fn stalled_download_fails_and_retry_succeeds() {
 #[tokio::test]
 async fn low_disk_space_is_detected_before_fetch() {
     let nix = TestNix::new();
-    let path = nix.offer(&Recipe { pad: 2, ..Recipe::default() });
+    let path = nix.build_into_cache(&Recipe { pad: 2, ..Recipe::default() });
     let store = store_with(&nix, |options| options.reserve_bytes = u64::MAX / 2);
     let (kind, text) = stage_error(&store, &path).await;
     assert_eq!(kind, FaultKind::Transient, "{text}");
@@ -248,14 +249,14 @@ async fn low_disk_space_is_detected_before_fetch() {
 #[tokio::test]
 async fn missing_or_old_nix_error_suggests_a_fix() {
     let nix = TestNix::new();
-    let path = nix.offer(&Recipe::default());
+    let path = nix.build_into_cache(&Recipe::default());
     let bin = nix.path("bin");
     fs::create_dir_all(&bin).unwrap();
     let store = store_with(&nix, |options| options.nix_bin = Some(bin.clone()));
     let (kind, text) = stage_error(&store, &path).await;
     assert_eq!(kind, FaultKind::Permanent, "{text}");
     assert_contains(&text, &["there is no nix-store in", bin.to_str().unwrap(), "store.nix_bin"]);
-    let message = nixstore::obstacle(Some(&bin)).expect("missing Nix should be reported");
+    let message = nixstore::installation_problem(Some(&bin)).expect("missing Nix should be reported");
     assert_contains(&message, &["there is no nix-store in"]);
 
     let program = bin.join("nix-store");
@@ -264,8 +265,11 @@ async fn missing_or_old_nix_error_suggests_a_fix() {
     let (kind, text) = stage_error(&store, &path).await;
     assert_eq!(kind, FaultKind::Permanent, "{text}");
     assert_contains(&text, &["is Nix 2.3.16", "2.8"]);
-    assert_contains(&nixstore::obstacle(Some(&bin)).expect("old Nix should be reported"), &["is Nix 2.3.16"]);
-    assert_eq!(nixstore::obstacle(None), None, "installed Nix should be supported");
+    assert_contains(
+        &nixstore::installation_problem(Some(&bin)).expect("old Nix should be reported"),
+        &["is Nix 2.3.16"],
+    );
+    assert_eq!(nixstore::installation_problem(None), None, "installed Nix should be supported");
 }
 
 #[tokio::test]
@@ -278,19 +282,19 @@ async fn invalid_or_mismatched_release_is_rejected() {
     nix.publish(&plain);
     for is_local in [true, false] {
         if !is_local {
-            nix.forget();
+            nix.collect_garbage();
         }
         let (problem, next) = resolve_error(&store, &plain).await;
         assert_contains(&problem, &["is not a release", "bin"]);
         assert_contains(&next, &["bin/serve"]);
     }
-    let path = nix.offer(&Recipe { migrate: "true".into(), ..Recipe::default() });
+    let path = nix.build_into_cache(&Recipe { migrate: "true".into(), ..Recipe::default() });
     let (kind, text) = stage_error(&store, &path).await;
     assert_eq!(kind, FaultKind::Permanent, "{text}");
     assert_contains(&text, &["has a bin/migrate", "without one", "push it again"]);
-    let found = store.resolve(&path).await.expect("release should resolve");
-    assert!(found.migrates);
-    store.stage(&found, &Progress::ignored()).await.expect("stage with matching metadata");
+    let resolved = store.resolve(&path).await.expect("release should resolve");
+    assert!(resolved.migrates);
+    store.stage(&resolved, &Progress::ignored()).await.expect("stage with matching metadata");
 }
 
 #[tokio::test]
@@ -307,6 +311,6 @@ async fn symlinked_bin_is_followed_in_cache_and_store() {
     nix.publish(&real);
     nix.publish(&path);
     assert!(store.resolve(&path).await.expect("path should be in the store").migrates);
-    nix.forget();
+    nix.collect_garbage();
     assert!(store.resolve(&path).await.expect("path should be in the cache").migrates);
 }

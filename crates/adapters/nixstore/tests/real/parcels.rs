@@ -14,8 +14,8 @@ use ports::{
 };
 
 use crate::{
-    daemon::through_daemon,
-    test_nix::{Recipe, TestNix, text},
+    daemon::start_daemon,
+    test_nix::{Recipe, TestNix, path_str},
     world,
 };
 
@@ -26,7 +26,7 @@ async fn packed(nix: &TestNix, path: &str, key: Option<&str>) -> (LocalClosure, 
     let all: Vec<_> = closure.paths().into_iter().map(|one| one.path).collect();
     let file = nix.path("parcel");
     closure.write_parcel(&all, Box::new(File::create(&file).unwrap()), Progress::ignored()).await.unwrap();
-    nix.forget();
+    nix.collect_garbage();
     (closure, fs::read(file).unwrap())
 }
 
@@ -54,7 +54,7 @@ async fn cached_paths_are_omitted_from_upload_and_export() {
     store.export(&closure.id(), Extent::Since(None), Box::new(File::create(&file).unwrap())).await.unwrap();
     let exported = fs::read(file).unwrap();
     assert!(exported.len() < 10_000, "{} bytes", exported.len());
-    nix.forget();
+    nix.collect_garbage();
     import(&store, &closure, &exported).await.unwrap();
     assert!(nix.is_valid(&path) && nix.is_valid(&library));
 
@@ -97,12 +97,12 @@ async fn daemon_import_requires_trusted_user_or_folder() {
     for (users, trusts_folder) in [("*", false), ("nobody", true), ("nobody", false)] {
         let nix = TestNix::new();
         let (closure, parcel) = packed(&nix, &nix.build(&Recipe::default()), Some("cache-1")).await;
-        let folder = format!("file://{}", text(&nix.path("state/nix/cache/incoming")));
+        let folder = format!("file://{}", path_str(&nix.path("state/nix/cache/incoming")));
         let listed = if trusts_folder { &folder } else { "" };
         let conf =
             format!("substituters =\ntrusted-substituters = {listed}\ntrusted-public-keys = {}\n", nix.key);
         fs::write(nix.path("etc/nix.conf"), conf).unwrap();
-        let (_daemon, options) = through_daemon(&nix, users);
+        let (_daemon, options) = start_daemon(&nix, users);
         let store =
             Store::open(Options { substituters: None, trusted_public_keys: None, ..options }).unwrap();
         let imported = import(&store, &closure, &parcel).await;
@@ -118,9 +118,9 @@ async fn daemon_import_requires_trusted_user_or_folder() {
 async fn import_adds_signature_to_existing_path() {
     let nix = TestNix::new();
     let copy = nix.path("release");
-    nix.run("cp", &["-r", "--no-preserve=mode", &nix.build(&Recipe::default()), text(&copy)]);
-    nix.run("chmod", &["-R", "+x", text(&copy)]);
-    let add = || nix.run("nix-store", &["--add", text(&copy)]);
+    nix.run("cp", &["-r", "--no-preserve=mode", &nix.build(&Recipe::default()), path_str(&copy)]);
+    nix.run("chmod", &["-R", "+x", path_str(&copy)]);
+    let add = || nix.run("nix-store", &["--add", path_str(&copy)]);
     let (closure, parcel) = packed(&nix, &add(), Some("cache-1")).await;
     let store = world::store(&nix);
     let missing = async || store.missing(&closure.id(), &[], &closure.paths()).await.unwrap().unwrap();

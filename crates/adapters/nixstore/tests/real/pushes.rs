@@ -15,27 +15,27 @@ use crate::{
 async fn resolve_prefers_listing_to_full_download() {
     const MIB: usize = 1 << 20;
     let nix = TestNix::new();
-    let path = nix.offer(&Recipe { migrate: "true".into(), pad: 50, ..Recipe::default() });
+    let path = nix.build_into_cache(&Recipe { migrate: "true".into(), pad: 50, ..Recipe::default() });
     let listing = nix.path(&format!("cache/{}.ls", test_nix::hash(&path)));
     let cache = caches::start_with_handle(Behaviour::Serves(nix.path("cache")));
     let caches = Some(vec![format!("{}/?priority=10", cache.address)]);
     let store = Store::open(Options { substituters: caches, ..world::options(&nix) }).unwrap();
-    let sent = async || {
+    let bytes_to_resolve = async || {
         let before = cache.sent.load(Relaxed);
         assert!(store.resolve(&path).await.expect("release should resolve").migrates);
         cache.sent.load(Relaxed) - before
     };
 
-    assert!(sent().await < MIB, "listing should avoid a full download");
+    assert!(bytes_to_resolve().await < MIB, "listing should avoid a full download");
     assert!(Command::new("gzip").arg(&listing).status().unwrap().success());
     fs::rename(listing.with_extension("ls.gz"), &listing).unwrap();
-    assert!(sent().await < MIB, "compressed listing should avoid a full download");
+    assert!(bytes_to_resolve().await < MIB, "compressed listing should avoid a full download");
     fs::write(&listing, "<html>Not here</html>").unwrap();
-    assert!(sent().await > 50 * MIB, "expected a full download");
+    assert!(bytes_to_resolve().await > 50 * MIB, "expected a full download");
     fs::remove_file(&listing).unwrap();
-    assert!(sent().await > 50 * MIB, "expected a full download");
+    assert!(bytes_to_resolve().await > 50 * MIB, "expected a full download");
 
-    assert_eq!(nix.run("nix", &["path-info", "--all"]), "", "the store has a listing now");
+    assert_eq!(nix.run("nix", &["path-info", "--all"]), "", "resolving should add nothing to the store");
     for entry in fs::read_dir(nix.path("state/nix/cache")).unwrap() {
         let name = entry.unwrap().file_name();
         assert!(!name.to_string_lossy().starts_with("listing"), "{name:?} is left behind");
@@ -66,7 +66,7 @@ async fn schema_is_read_from_cache_or_store() {
         assert_eq!(resolve().await, expected, "in the store");
         nix.sign(&path, "cache-1");
         nix.publish(&path);
-        nix.forget();
+        nix.collect_garbage();
         assert_eq!(resolve().await, expected, "with a listing");
         fs::remove_file(nix.path(&format!("cache/{}.ls", test_nix::hash(&path)))).unwrap();
         assert_eq!(resolve().await, expected, "without a listing");

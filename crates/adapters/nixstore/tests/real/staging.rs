@@ -37,7 +37,7 @@ pub(crate) fn publish_related(nix: &TestNix) -> (String, String, String) {
         nix.sign(path, "cache-1");
         nix.publish(path);
     }
-    nix.forget();
+    nix.collect_garbage();
     (shared, one, two)
 }
 
@@ -58,7 +58,7 @@ async fn only_staged_paths_survive_garbage_collection() {
 async fn local_path_is_verified_and_needs_no_cache() {
     let nix = TestNix::new();
     let mut options = world::options(&nix);
-    options.substituters = Some(vec![caches::closed()]);
+    options.substituters = Some(vec![caches::closed_url()]);
     let store = Store::open(options).unwrap();
     let path = nix.build(&Recipe::default());
     resolve_and_stage(&store, &path).await;
@@ -114,7 +114,7 @@ async fn deleted_dependency_counts_as_damage() {
 #[tokio::test]
 async fn aborted_staging_can_be_retried() {
     let nix = TestNix::new();
-    let path = nix.offer(&Recipe { pad: 8, ..Recipe::default() });
+    let path = nix.build_into_cache(&Recipe { pad: 8, ..Recipe::default() });
     let cache = caches::start(Behaviour::Slow { folder: nix.path("cache"), step: 50_000 });
     let store = Store::open(Options { substituters: Some(vec![cache]), ..world::options(&nix) }).unwrap();
     let release = store.resolve(&path).await.unwrap();
@@ -146,40 +146,40 @@ async fn concurrent_staging_succeeds() {
     let nix = TestNix::new();
     let (_, one, two) = publish_related(&nix);
     // Two agents share the Nix store, but have separate state directories.
-    let mine = world::store(&nix);
-    let other = Store::open(Options { ..Options::of(&nix.path("other")) }).is_ok();
-    assert!(other);
-    let theirs = Store::open(Options {
+    let store = world::store(&nix);
+    let can_open = Store::open(Options { ..Options::in_folder(&nix.path("other")) }).is_ok();
+    assert!(can_open);
+    let other_store = Store::open(Options {
         roots_dir: nix.path("other/roots"),
         cache_dir: nix.path("other/cache"),
         ..world::options(&nix)
     });
-    let theirs = theirs.unwrap();
-    let first = mine.resolve(&one).await.unwrap();
-    let second = theirs.resolve(&two).await.unwrap();
+    let other_store = other_store.unwrap();
+    let first = store.resolve(&one).await.unwrap();
+    let second = other_store.resolve(&two).await.unwrap();
     let no_progress = Progress::ignored();
     let done = tokio::join!(
-        mine.stage(&first, &no_progress),
-        theirs.stage(&first, &no_progress),
-        mine.stage(&second, &no_progress),
-        theirs.stage(&second, &no_progress),
-        mine.stage(&first, &no_progress),
+        store.stage(&first, &no_progress),
+        other_store.stage(&first, &no_progress),
+        store.stage(&second, &no_progress),
+        other_store.stage(&second, &no_progress),
+        store.stage(&first, &no_progress),
     );
     for result in [done.0, done.1, done.2, done.3, done.4] {
         result.expect("concurrent staging should succeed");
     }
-    assert_eq!(mine.staged().await.unwrap(), theirs.staged().await.unwrap());
+    assert_eq!(store.staged().await.unwrap(), other_store.staged().await.unwrap());
 }
 
 #[tokio::test]
 async fn collect_removes_unshared_dependencies() {
     let nix = TestNix::new();
     let store = world::store(&nix);
-    let own = nix.build(&Recipe::default());
+    let unshared = nix.build(&Recipe::default());
     let shared = nix.build(&Recipe::default());
     let paths: Vec<String> = (0..5)
         .map(|number| {
-            let needs = if number == 0 { &own } else { &shared };
+            let needs = if number == 0 { &unshared } else { &shared };
             nix.build(&Recipe { needs: Some(needs.clone()), ..Recipe::default() })
         })
         .collect();
@@ -187,7 +187,7 @@ async fn collect_removes_unshared_dependencies() {
         nix.sign(path, "cache-1");
         nix.publish(path);
     }
-    nix.forget();
+    nix.collect_garbage();
     let mut releases = Vec::new();
     for path in &paths {
         releases.push(resolve_and_stage(&store, path).await.id);
@@ -199,7 +199,7 @@ async fn collect_removes_unshared_dependencies() {
     let removed: Vec<ReleaseId> = store.collect(&keep).await.unwrap();
     assert_eq!(removed, [releases[0].clone(), releases[1].clone()]);
     let exists = |path: &String| nix.is_valid(path);
-    assert!(!exists(&paths[0]) && !exists(&own), "unused paths were kept");
+    assert!(!exists(&paths[0]) && !exists(&unshared), "unused paths were kept");
     assert!(exists(&paths[1]) && exists(&shared), "paths in use were removed");
     for path in &paths[2..] {
         assert!(exists(path), "{path} is gone");

@@ -55,13 +55,13 @@ pub(crate) struct TestNix {
 /// Unmounts any test disk and makes the store writable, so that the directory can be removed.
 impl Drop for TestNix {
     fn drop(&mut self) {
-        let quiet = |program: &str, option: &str, path: &Path| {
+        let run_quietly = |program: &str, option: &str, path: &Path| {
             let mut command = Command::new(program);
             command.args(option.split(' ')).arg(path).stdout(Stdio::null()).stderr(Stdio::null());
             let _ = command.status();
         };
-        quiet("umount", "--lazy", &self.path("nix"));
-        quiet("chmod", "-R u+w", self.dir.path());
+        run_quietly("umount", "--lazy", &self.path("nix"));
+        run_quietly("chmod", "-R u+w", self.dir.path());
     }
 }
 
@@ -97,7 +97,7 @@ impl TestNix {
         let secret = self.path(&format!("{name}.sec"));
         let public = self.path(&format!("{name}.pub"));
         let _ = fs::remove_file(&secret);
-        self.run("nix-store", &["--generate-binary-cache-key", name, text(&secret), text(&public)]);
+        self.run("nix-store", &["--generate-binary-cache-key", name, path_str(&secret), path_str(&public)]);
         fs::read_to_string(public).expect("read the public key").trim().to_owned()
     }
 
@@ -132,7 +132,7 @@ impl TestNix {
         let expression = self.path("release.nix");
         let name = format!("web-{number}");
         let pad = recipe.pad.to_string();
-        let mut args = vec!["--no-out-link", text(&expression), "--option", "sandbox", "false"];
+        let mut args = vec!["--no-out-link", path_str(&expression), "--option", "sandbox", "false"];
         args.extend(["--option", "build-users-group", "", "--option", "substituters", ""]);
         args.extend([
             "--argstr",
@@ -155,7 +155,7 @@ impl TestNix {
     /// Signs a path's closure.
     pub(crate) fn sign(&self, path: &str, key: &str) {
         let secret = self.path(&format!("{key}.sec"));
-        self.run("nix", &["store", "sign", "-k", text(&secret), "-r", path]);
+        self.run("nix", &["store", "sign", "-k", path_str(&secret), "-r", path]);
     }
 
     /// Copies a path's closure to the cache.
@@ -165,16 +165,16 @@ impl TestNix {
     }
 
     /// Runs the garbage collector.
-    pub(crate) fn forget(&self) {
+    pub(crate) fn collect_garbage(&self) {
         self.run("nix-store", &["--gc"]);
     }
 
     /// Builds, signs and publishes a release, then deletes it from the store.
-    pub(crate) fn offer(&self, recipe: &Recipe) -> String {
+    pub(crate) fn build_into_cache(&self, recipe: &Recipe) -> String {
         let path = self.build(recipe);
         self.sign(&path, "cache-1");
         self.publish(&path);
-        self.forget();
+        self.collect_garbage();
         assert!(!Path::new(&path).exists(), "{path} is still here");
         path
     }
@@ -188,8 +188,8 @@ impl TestNix {
         use std::os::unix::fs::PermissionsExt as _;
         let bin = Path::new(path).join("bin");
         let serve = bin.join("serve");
-        for place in [&bin, &serve] {
-            fs::set_permissions(place, fs::Permissions::from_mode(0o755)).expect("modify the store path");
+        for entry in [&bin, &serve] {
+            fs::set_permissions(entry, fs::Permissions::from_mode(0o755)).expect("modify the store path");
         }
         fs::write(&serve, "something else").expect("modify the store path");
     }
@@ -200,6 +200,6 @@ pub(crate) fn hash(path: &str) -> &str {
     path.rsplit('/').next().and_then(|name| name.split_once('-')).expect("store path should be valid").0
 }
 
-pub(crate) fn text(path: &Path) -> &str {
+pub(crate) fn path_str(path: &Path) -> &str {
     path.to_str().expect("path should be UTF-8")
 }

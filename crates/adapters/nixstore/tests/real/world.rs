@@ -15,7 +15,7 @@ pub(crate) fn options(nix: &TestNix) -> Options {
         substituters: Some(vec![nix.cache()]),
         trusted_public_keys: Some(vec![nix.key.clone()]),
         reserve_bytes: 0,
-        ..Options::of(&nix.path("state/nix"))
+        ..Options::in_folder(&nix.path("state/nix"))
     }
 }
 

@@ -7,20 +7,21 @@ use serde_json::json;
 use crate::fixture::{
     AUDIENCE, Fixture, NOW,
     Signer::{Ec, Rsa},
-    assert_rejected, changed,
+    assert_rejected, merged,
 };
 
 #[tokio::test]
 async fn valid_token_yields_scalar_claims_as_text() {
     let fixture = Fixture::new().await;
-    let more =
+    let extra =
         json!({ "ref": "main", "project_id": 7, "protected": true, "groups": ["a"], "user": { "id": 1 } });
     for signer in [Rsa, Ec] {
-        let found = fixture.verify(&signer.token(&changed(fixture.claims(NOW), &more)), NOW).await.unwrap();
-        assert_eq!((&found.issuer, found.id.as_str()), (&fixture.url, "one"));
-        assert_eq!(found.ends, UNIX_EPOCH + Duration::from_secs(NOW + 300));
+        let verified =
+            fixture.verify(&signer.token(&merged(fixture.claims(NOW), &extra)), NOW).await.unwrap();
+        assert_eq!((&verified.issuer, verified.id.as_str()), (&fixture.url, "one"));
+        assert_eq!(verified.expires_at, UNIX_EPOCH + Duration::from_secs(NOW + 300));
         let claims = ["ref", "project_id", "protected", "groups", "user"]
-            .map(|name| found.claims.get(name).map(String::as_str));
+            .map(|name| verified.claims.get(name).map(String::as_str));
         assert_eq!(claims, [Some("main"), Some("7"), Some("true"), None, None]);
     }
 }
@@ -36,7 +37,7 @@ async fn claims_at_the_limits_are_accepted() {
         json!({ "exp": NOW + 86_400 }),
         json!({ "iat": NOW + 300, "exp": NOW + 600 }),
     ] {
-        let verdict = fixture.verify(&Ec.token(&changed(fixture.claims(NOW), &change)), NOW).await;
+        let verdict = fixture.verify(&Ec.token(&merged(fixture.claims(NOW), &change)), NOW).await;
         assert!(verdict.is_ok(), "{change}: {verdict:?}");
     }
 }
@@ -70,7 +71,7 @@ async fn invalid_claims_are_rejected_with_reason() {
         (json!({ "more": "x".repeat(16 * 1024) }), "longer than 16 KiB"),
     ] {
         assert_rejected(
-            fixture.verify(&Ec.token(&changed(fixture.claims(NOW), &change)), NOW).await,
+            fixture.verify(&Ec.token(&merged(fixture.claims(NOW), &change)), NOW).await,
             expected,
         );
     }
@@ -89,7 +90,7 @@ async fn invalid_headers_are_rejected_with_reason() {
         (json!({ "kid": "own", "jwk": Ec.jwk() }), "no usable key \"own\""),
         (json!({ "crit": ["b64"] }), "`crit`"),
     ] {
-        let token = Ec.sign(changed(Ec.header(), &change).to_string(), fixture.claims(NOW).to_string());
+        let token = Ec.sign(merged(Ec.header(), &change).to_string(), fixture.claims(NOW).to_string());
         assert_rejected(fixture.verify(&token, NOW).await, expected);
     }
 }

@@ -12,7 +12,7 @@ use aws_lc_rs::{
     signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _, RSA_PKCS1_SHA256, RsaKeyPair},
 };
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
-use oidc::{Error, Verified, Verifier};
+use oidc::{Error, VerifiedToken, Verifier};
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
@@ -33,7 +33,7 @@ pub(crate) fn encode(bytes: impl AsRef<[u8]>) -> String {
 }
 
 /// Merges `changes` into `base`. A null value removes the member.
-pub(crate) fn changed(mut base: Value, changes: &Value) -> Value {
+pub(crate) fn merged(mut base: Value, changes: &Value) -> Value {
     let members = base.as_object_mut().unwrap();
     members.extend(changes.as_object().unwrap().clone());
     members.retain(|_, value| !value.is_null());
@@ -55,7 +55,7 @@ impl Signer {
     }
 
     pub(crate) fn jwk(self) -> Value {
-        let numbers = match self {
+        let key_parameters = match self {
             // The byte range of the modulus, including its sign byte, in the DER encoding of a 2048-bit key.
             Self::Rsa => {
                 json!({ "kty": "RSA", "n": encode(&RSA.public_key().as_ref()[8..265]), "e": "AQAB" })
@@ -65,7 +65,7 @@ impl Signer {
                 json!({ "kty": "EC", "crv": "P-256", "x": encode(x), "y": encode(y) })
             }
         };
-        changed(self.header(), &numbers)
+        merged(self.header(), &key_parameters)
     }
 
     pub(crate) fn sign(self, header: impl AsRef<[u8]>, claims: impl AsRef<[u8]>) -> String {
@@ -88,7 +88,7 @@ impl Signer {
 }
 
 #[derive(Default)]
-struct Site {
+struct ServerState {
     responses: BTreeMap<String, Vec<u8>>,
     requests: usize,
 }
@@ -96,7 +96,7 @@ struct Site {
 pub(crate) struct Fixture {
     pub(crate) url: String,
     pub(crate) verifier: Verifier,
-    site: Arc<Mutex<Site>>,
+    state: Arc<Mutex<ServerState>>,
 }
 
 impl Fixture {
@@ -108,18 +108,18 @@ impl Fixture {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let scheme = if tls.is_some() { "https" } else { "http" };
         let url = format!("{scheme}://{}", listener.local_addr().unwrap());
-        let fixture = Self { verifier: Verifier::new(vec![url.clone()]), url, site: Arc::default() };
+        let fixture = Self { verifier: Verifier::new(vec![url.clone()]), url, state: Arc::default() };
         let document = json!({ "issuer": fixture.url, "jwks_uri": format!("{}/keys", fixture.url) });
         fixture.set_response(DISCOVERY, "200 OK", document.to_string());
         fixture.publish(&[Signer::Rsa.jwk(), Signer::Ec.jwk()]);
-        let site = fixture.site.clone();
+        let state = fixture.state.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 match &tls {
-                    None => drop(tokio::spawn(reply(stream, site.clone()))),
+                    None => drop(tokio::spawn(reply(stream, state.clone()))),
                     Some(tls) => {
                         drop(
-                            tls.accept(stream).await.map(|stream| tokio::spawn(reply(stream, site.clone()))),
+                            tls.accept(stream).await.map(|stream| tokio::spawn(reply(stream, state.clone()))),
                         );
                     }
                 }
@@ -130,7 +130,7 @@ impl Fixture {
 
     pub(crate) fn set_response(&self, path: &str, head: &str, body: impl AsRef<[u8]>) {
         let head = format!("HTTP/1.1 {head}\r\nContent-Length: {}\r\n\r\n", body.as_ref().len());
-        self.site
+        self.state
             .lock()
             .unwrap()
             .responses
@@ -142,37 +142,37 @@ impl Fixture {
     }
 
     pub(crate) fn stop_responding(&self) {
-        self.site.lock().unwrap().responses.clear();
+        self.state.lock().unwrap().responses.clear();
     }
 
     pub(crate) fn requests(&self) -> usize {
-        self.site.lock().unwrap().requests
+        self.state.lock().unwrap().requests
     }
 
     pub(crate) fn claims(&self, now: u64) -> Value {
         json!({ "iss": self.url, "aud": AUDIENCE, "jti": "one", "iat": now, "nbf": now - 600, "exp": now + 300 })
     }
 
-    pub(crate) async fn verify(&self, token: &str, now: u64) -> Result<Verified, Error> {
+    pub(crate) async fn verify(&self, token: &str, now: u64) -> Result<VerifiedToken, Error> {
         self.verifier.verify(token, &[AUDIENCE.to_owned()], UNIX_EPOCH + Duration::from_secs(now)).await
     }
 
     /// Issues and verifies a valid token at `seconds` after [`NOW`].
-    pub(crate) async fn verify_at(&self, seconds: u64, signer: Signer) -> Result<Verified, Error> {
+    pub(crate) async fn verify_at(&self, seconds: u64, signer: Signer) -> Result<VerifiedToken, Error> {
         self.verify(&signer.token(&self.claims(NOW + seconds)), NOW + seconds).await
     }
 }
 
-async fn reply(mut stream: impl AsyncRead + AsyncWrite + Unpin, site: Arc<Mutex<Site>>) {
+async fn reply(mut stream: impl AsyncRead + AsyncWrite + Unpin, state: Arc<Mutex<ServerState>>) {
     let mut request = Vec::new();
     while !request.ends_with(b"\r\n\r\n") {
         if stream.read_buf(&mut request).await.unwrap_or_default() == 0 {
             return;
         }
     }
-    site.lock().unwrap().requests += 1;
+    state.lock().unwrap().requests += 1;
     let path = str::from_utf8(&request).unwrap().split(' ').nth(1).unwrap();
-    let answer = site.lock().unwrap().responses.get(path).cloned();
+    let answer = state.lock().unwrap().responses.get(path).cloned();
     let Some(answer) = answer else { return std::future::pending().await };
     let _ = stream.write_all(&answer).await;
     let _ = stream.flush().await;

@@ -9,7 +9,7 @@ use tokio::{task::JoinSet, time::Instant};
 use crate::fixture::{
     DISCOVERY, Fixture, NOW,
     Signer::{Ec, Rsa},
-    assert_rejected, changed, encode,
+    assert_rejected, encode, merged,
 };
 
 #[tokio::test]
@@ -129,7 +129,7 @@ async fn unusable_key_is_skipped() {
         (Ec, Rsa, json!({ "x": "AA" })),
     ] {
         let fixture = Fixture::new().await;
-        fixture.publish(&[changed(bad.jwk(), &change), good.jwk()]);
+        fixture.publish(&[merged(bad.jwk(), &change), good.jwk()]);
         assert_rejected(fixture.verify_at(0, bad).await, "no usable key");
         fixture.verify_at(0, good).await.unwrap();
     }

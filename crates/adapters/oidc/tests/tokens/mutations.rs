@@ -52,17 +52,17 @@ async fn mutated_claims_are_accepted_only_if_valid() {
     let fixture = Fixture::new().await;
     let mut accepted = 0;
     for bytes in variants(&fixture.claims(NOW).to_string()).take(4000) {
-        let Ok(found) = fixture.verify(&Ec.sign(Ec.header().to_string(), &bytes), NOW).await else {
+        let Ok(verified) = fixture.verify(&Ec.sign(Ec.header().to_string(), &bytes), NOW).await else {
             continue;
         };
         accepted += 1;
         let claims: Value = serde_json::from_slice(&bytes).unwrap();
         assert!(
-            claims["iss"] == fixture.url && claims["aud"] == AUDIENCE && claims["jti"] == found.id,
+            claims["iss"] == fixture.url && claims["aud"] == AUDIENCE && claims["jti"] == verified.id,
             "{claims}"
         );
-        let [issued, ends] = ["iat", "exp"].map(|name| claims[name].as_f64().unwrap() as u64);
-        assert!(issued <= NOW + 300 && ends > NOW && ends - issued <= 86_400, "{claims}");
+        let [issued, expires] = ["iat", "exp"].map(|name| claims[name].as_f64().unwrap() as u64);
+        assert!(issued <= NOW + 300 && expires > NOW && expires - issued <= 86_400, "{claims}");
     }
     assert!(accepted > 50, "{accepted}");
 }

@@ -22,7 +22,8 @@ impl Script {
     fn new(body: &str) -> Self {
         let dir = tempfile::tempdir().expect("create a temporary directory");
         let program = dir.path().join("check");
-        // If this process wrote it, another test's child could inherit the open file, and running it would fail.
+        // A shell writes the script. If this process opened it for writing, a child forked by another test could
+        // inherit the descriptor, and running the script would fail with ETXTBSY.
         let mut write = std::process::Command::new("sh");
         write.args(["-c", r#"printf %s "$1" >"$0""#]).arg(&program).arg(format!("#!/bin/sh\n{body}\n"));
         assert!(write.status().unwrap().success());
@@ -43,8 +44,8 @@ impl Script {
             ("DIR", self.dir.path().display().to_string()),
         ];
         let environment = environment.map(|(name, value)| (name.to_owned(), value)).into();
-        let found = CommandContext { environment, ..CommandContext::default() };
-        ServiceProber::new(move || Ok(found.clone()))
+        let context = CommandContext { environment, ..CommandContext::default() };
+        ServiceProber::new(move || Ok(context.clone()))
     }
 
     async fn probe(&self, timeout: Duration) -> Result<(), String> {
@@ -64,7 +65,7 @@ impl Script {
 
     /// Waits until the script has recorded `count` pids, one per line.
     async fn pids(&self, count: usize) -> Vec<u32> {
-        until("the script has recorded its pids", || {
+        wait_until("the script has recorded its pids", || {
             let text = fs::read_to_string(self.file("pids")).unwrap_or_default();
             let pids: Vec<u32> = text.lines().filter_map(|line| line.parse().ok()).collect();
             (pids.len() == count).then_some(pids)
@@ -77,15 +78,15 @@ fn address() -> SocketAddr {
     ([127, 0, 0, 1], 8080).into()
 }
 
-async fn until<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {
+async fn wait_until<T>(description: &str, mut check: impl FnMut() -> Option<T>) -> T {
     let deadline = time::Instant::now() + TEST_TIMEOUT;
     loop {
-        if let Some(found) = check() {
-            return found;
+        if let Some(value) = check() {
+            return value;
         }
         assert!(
             time::Instant::now() < deadline,
-            "deadline has elapsed: waited {TEST_TIMEOUT:?} until {what}"
+            "deadline has elapsed: waited {TEST_TIMEOUT:?} until {description}"
         );
         time::sleep(Duration::from_millis(5)).await;
     }
@@ -99,7 +100,7 @@ fn state(pid: u32) -> Option<char> {
 
 /// Waits until the processes have exited. Orphans may remain zombies, but our own children must be reaped.
 async fn wait_for_exit(pids: &[u32]) {
-    until(&format!("processes {pids:?} are gone"), || {
+    wait_until(&format!("processes {pids:?} are gone"), || {
         pids.iter().all(|pid| matches!(state(*pid), None | Some('Z'))).then_some(())
     })
     .await;
@@ -173,8 +174,8 @@ async fn timeout_kills_command_and_children() {
     }
     let pids = script.pids(3).await;
     wait_for_exit(&pids).await;
-    until("the program itself was reaped", || state(pids[2]).is_none().then_some(())).await;
-    until("no child is left", || (!own_children().contains(&pids[2])).then_some(())).await;
+    wait_until("the program itself was reaped", || state(pids[2]).is_none().then_some(())).await;
+    wait_until("no child is left", || (!own_children().contains(&pids[2])).then_some(())).await;
 }
 
 #[tokio::test]
@@ -224,7 +225,7 @@ async fn cancelled_probe_cleans_up_and_unblocks_next() {
     let pids = script.pids(3).await;
     task.abort();
     wait_for_exit(&pids).await;
-    until("the program itself was reaped", || state(pids[2]).is_none().then_some(())).await;
+    wait_until("the program itself was reaped", || state(pids[2]).is_none().then_some(())).await;
     assert_eq!(prober.probe(&spec, address()).await, Ok(()));
 }
 
@@ -234,13 +235,13 @@ async fn command_uses_configured_user_and_directory() {
     let uid = rustix::process::getuid().as_raw();
     let gid = rustix::process::getgid().as_raw();
     let script = Script::new(&format!("[ \"$(id -u):$(id -g):$PWD\" = {uid}:{gid}:/tmp ]"));
-    let found = CommandContext {
+    let context = CommandContext {
         launcher: None,
         environment: [("PATH".to_owned(), "/usr/bin:/bin".to_owned())].into(),
         account: Some(Account { user: "me".into(), uid, gid }),
         working_directory: Some("/tmp".into()),
     };
-    let prober = ServiceProber::new(move || Ok(found.clone()));
+    let prober = ServiceProber::new(move || Ok(context.clone()));
     assert_eq!(prober.probe(&script.spec(&[], TEST_TIMEOUT), address()).await, Ok(()));
 }
 

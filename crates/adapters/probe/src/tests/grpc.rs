@@ -7,19 +7,19 @@ use tonic_health::{ServingStatus, server::HealthReporter};
 use super::*;
 
 /// A gRPC server that ends with the test.
-struct Health {
+struct TestServer {
     address: SocketAddr,
     reporter: HealthReporter,
     task: JoinHandle<()>,
 }
 
-impl Drop for Health {
+impl Drop for TestServer {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
-async fn health() -> Health {
+async fn start_server() -> TestServer {
     let (reporter, service) = tonic_health::server::health_reporter();
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind a loopback port");
     let address = listener.local_addr().expect("get the local address");
@@ -30,7 +30,7 @@ async fn health() -> Health {
             .await
             .expect("server should keep running");
     });
-    Health { address, reporter, task }
+    TestServer { address, reporter, task }
 }
 
 fn grpc(service: Option<&str>, timeout: Duration) -> ProbeSpec {
@@ -39,30 +39,30 @@ fn grpc(service: Option<&str>, timeout: Duration) -> ProbeSpec {
 
 #[tokio::test]
 async fn serving_status_passes_for_server_and_service() {
-    let health = health().await;
-    assert_eq!(probe(&grpc(None, TEST_TIMEOUT), health.address).await, Ok(()));
-    health.reporter.set_service_status("shop.Cart", ServingStatus::Serving).await;
-    assert_eq!(probe(&grpc(Some("shop.Cart"), TEST_TIMEOUT), health.address).await, Ok(()));
+    let server = start_server().await;
+    assert_eq!(probe(&grpc(None, TEST_TIMEOUT), server.address).await, Ok(()));
+    server.reporter.set_service_status("shop.Cart", ServingStatus::Serving).await;
+    assert_eq!(probe(&grpc(Some("shop.Cart"), TEST_TIMEOUT), server.address).await, Ok(()));
 }
 
 #[tokio::test]
 async fn not_serving_status_fails() {
-    let health = health().await;
-    health.reporter.set_service_status("", ServingStatus::NotServing).await;
-    let refused = Err("gRPC health: not serving".to_owned());
-    assert_eq!(probe(&grpc(None, TEST_TIMEOUT), health.address).await, refused);
-    health.reporter.set_service_status("shop.Cart", ServingStatus::NotServing).await;
-    let refused = Err("gRPC health of shop.Cart: not serving".to_owned());
-    assert_eq!(probe(&grpc(Some("shop.Cart"), TEST_TIMEOUT), health.address).await, refused);
-    health.reporter.set_service_status("shop.Cart", ServingStatus::Serving).await;
-    assert_eq!(probe(&grpc(Some("shop.Cart"), TEST_TIMEOUT), health.address).await, Ok(()));
+    let server = start_server().await;
+    server.reporter.set_service_status("", ServingStatus::NotServing).await;
+    let expected = Err("gRPC health: not serving".to_owned());
+    assert_eq!(probe(&grpc(None, TEST_TIMEOUT), server.address).await, expected);
+    server.reporter.set_service_status("shop.Cart", ServingStatus::NotServing).await;
+    let expected = Err("gRPC health of shop.Cart: not serving".to_owned());
+    assert_eq!(probe(&grpc(Some("shop.Cart"), TEST_TIMEOUT), server.address).await, expected);
+    server.reporter.set_service_status("shop.Cart", ServingStatus::Serving).await;
+    assert_eq!(probe(&grpc(Some("shop.Cart"), TEST_TIMEOUT), server.address).await, Ok(()));
 }
 
 #[tokio::test]
 async fn unknown_service_fails() {
-    let health = health().await;
-    let refused = Err("gRPC health of shop.Crat: no such service".to_owned());
-    assert_eq!(probe(&grpc(Some("shop.Crat"), TEST_TIMEOUT), health.address).await, refused);
+    let server = start_server().await;
+    let expected = Err("gRPC health of shop.Crat: no such service".to_owned());
+    assert_eq!(probe(&grpc(Some("shop.Crat"), TEST_TIMEOUT), server.address).await, expected);
 }
 
 #[tokio::test]
@@ -76,10 +76,10 @@ async fn missing_health_service_is_reported() {
             .await
             .expect("server should keep running");
     });
-    let refused = Err("gRPC health: the server does not offer grpc.health.v1.Health".to_owned());
+    let expected = Err("gRPC health: the server does not offer grpc.health.v1.Health".to_owned());
     let probed = probe(&grpc(None, TEST_TIMEOUT), address).await;
     task.abort();
-    assert_eq!(probed, refused);
+    assert_eq!(probed, expected);
 }
 
 type NoService = tonic_health::pb::health_server::HealthServer<tonic_health::server::HealthService>;
@@ -87,8 +87,8 @@ type NoService = tonic_health::pb::health_server::HealthServer<tonic_health::ser
 #[tokio::test]
 async fn closed_port_or_http1_server_fails() {
     let address = unused_address().await;
-    let refused = Err(format!("connect to {address}: connection refused"));
-    assert_eq!(probe(&grpc(None, TEST_TIMEOUT), address).await, refused);
+    let expected = Err(format!("connect to {address}: connection refused"));
+    assert_eq!(probe(&grpc(None, TEST_TIMEOUT), address).await, expected);
     let service = service(Some("HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n")).await;
     let failure = probe(&grpc(None, TEST_TIMEOUT), service.address).await.expect_err("not a gRPC server");
     assert!(failure.starts_with("gRPC health: "), "{failure}");

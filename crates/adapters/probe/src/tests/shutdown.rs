@@ -6,7 +6,7 @@ use super::*;
 
 /// When the server closes a connection.
 #[derive(Clone, Copy)]
-enum Closes {
+enum CloseOrder {
     /// After the client has closed.
     Last,
     /// Immediately after the response.
@@ -18,7 +18,7 @@ fn server(
     listener: TcpListener,
     reads_request: bool,
     parts: &'static [&str],
-    ends: Closes,
+    close_order: CloseOrder,
 ) -> JoinHandle<String> {
     tokio::spawn(async move {
         let (mut stream, _) = listener.accept().await.expect("accept a connection");
@@ -32,9 +32,9 @@ fn server(
             // The delay puts each part in a separate packet.
             time::sleep(Duration::from_millis(5)).await;
         }
-        match ends {
-            Closes::First => "server closed first".to_owned(),
-            Closes::Last => match time::timeout(TEST_TIMEOUT, stream.read_u8())
+        match close_order {
+            CloseOrder::First => "server closed first".to_owned(),
+            CloseOrder::Last => match time::timeout(TEST_TIMEOUT, stream.read_u8())
                 .await
                 .expect("client should close the connection")
             {
@@ -45,8 +45,8 @@ fn server(
     })
 }
 
-/// Binds without SO_REUSEADDR, with a timeout well below the minute of TIME_WAIT.
-async fn listen_again(address: SocketAddr) {
+/// Asserts that `address` can be bound without SO_REUSEADDR. Gives up well before a socket in TIME_WAIT would expire.
+async fn assert_can_rebind(address: SocketAddr) {
     let deadline = time::Instant::now() + TEST_TIMEOUT;
     loop {
         let socket = TcpSocket::new_v4().expect("create a socket");
@@ -73,20 +73,20 @@ async fn port_is_reusable_whichever_side_closes_first() {
     const CLOSED: &[&str] = &["HTTP/1.1 200 OK\r\nConnection: x, Close\r\ncontent-length: 4\r\n\r\n", "well"];
     const NOT_HTTP: &[&str] = &["220 mail.example.org\r\n"];
     let tcp = ProbeSpec::Tcp { timeout: TEST_TIMEOUT };
-    for (spec, parts, ends, passes, ended) in [
-        (http("/", TEST_TIMEOUT), KEEP_ALIVE, Closes::Last, true, "clean EOF"),
-        (http("/", TEST_TIMEOUT), HTTP_1_0, Closes::First, true, "server closed first"),
-        (http("/", TEST_TIMEOUT), CLOSED, Closes::First, true, "server closed first"),
-        (http("/", TEST_TIMEOUT), NOT_HTTP, Closes::First, false, "server closed first"),
-        (tcp.clone(), &[], Closes::Last, true, "clean EOF"),
-        (tcp, &[], Closes::First, true, "server closed first"),
+    for (spec, parts, close_order, passes, expected_ending) in [
+        (http("/", TEST_TIMEOUT), KEEP_ALIVE, CloseOrder::Last, true, "clean EOF"),
+        (http("/", TEST_TIMEOUT), HTTP_1_0, CloseOrder::First, true, "server closed first"),
+        (http("/", TEST_TIMEOUT), CLOSED, CloseOrder::First, true, "server closed first"),
+        (http("/", TEST_TIMEOUT), NOT_HTTP, CloseOrder::First, false, "server closed first"),
+        (tcp.clone(), &[], CloseOrder::Last, true, "clean EOF"),
+        (tcp, &[], CloseOrder::First, true, "server closed first"),
     ] {
         let (listener, address) = listener().await;
-        let server = server(listener, matches!(spec, ProbeSpec::Http { .. }), parts, ends);
+        let server = server(listener, matches!(spec, ProbeSpec::Http { .. }), parts, close_order);
         let probed = probe(&spec, address).await;
         assert_eq!(probed.is_ok(), passes, "{probed:?} after {parts:?}");
-        assert_eq!(server.await.expect("task should not panic"), ended, "after {parts:?}");
-        listen_again(address).await;
+        assert_eq!(server.await.expect("task should not panic"), expected_ending, "after {parts:?}");
+        assert_can_rebind(address).await;
     }
 }
 
@@ -99,7 +99,7 @@ async fn port_is_reusable_after_grpc_probe() {
     let server = tokio::spawn(serving);
     assert_eq!(probe(&ProbeSpec::Grpc { service: None, timeout: TEST_TIMEOUT }, address).await, Ok(()));
     server.abort();
-    listen_again(address).await;
+    assert_can_rebind(address).await;
 }
 
 #[tokio::test]
@@ -115,6 +115,6 @@ async fn headers_are_parsed_leniently_like_curl() {
 async fn oversized_header_is_reported() {
     let lines = "x: y\r\n".repeat(6000);
     let service = service(Some(format!("HTTP/1.1 200 OK\r\n{lines}\r\n").leak())).await;
-    let refused = Err("GET /: the response header is too long".to_owned());
-    assert_eq!(probe(&http("/", TEST_TIMEOUT), service.address).await, refused);
+    let expected = Err("GET /: the response header is too long".to_owned());
+    assert_eq!(probe(&http("/", TEST_TIMEOUT), service.address).await, expected);
 }

@@ -10,7 +10,7 @@ use super::*;
 use crate::script::Script;
 
 /// A balancer script that keeps its state in files.
-const FILES: &str = r#"
+const BALANCER_SCRIPT: &str = r#"
 port=$DEPLOYINATOR_TARGET_PORT
 if [ -e fail ]; then code=$(cat fail); rm fail; echo refused >&2; exit "$code"; fi
 case $1 in
@@ -35,9 +35,9 @@ fn balancer(program: Program, queue: &CallQueue) -> ProgramBalancer {
     ProgramBalancer::new(program, "web".parse().unwrap(), queue.clone())
 }
 
-struct Files(Script, ProgramBalancer);
+struct ScriptFixture(Script, ProgramBalancer);
 
-impl Files {
+impl ScriptFixture {
     fn new(text: &str) -> Self {
         let script = Script::new(text);
         let balancer = balancer(script.program(TABLE), &CallQueue::default());
@@ -50,7 +50,7 @@ impl Files {
     }
 }
 
-impl Fixture for Files {
+impl Fixture for ScriptFixture {
     type Balancer = ProgramBalancer;
     fn balancer(&self) -> &ProgramBalancer {
         &self.1
@@ -83,7 +83,7 @@ impl Fixture for Files {
 
 #[tokio::test]
 async fn script_passes_the_contract() {
-    contract::check(&Files::new(FILES)).await;
+    contract::check(&ScriptFixture::new(BALANCER_SCRIPT)).await;
 }
 
 #[tokio::test]
@@ -134,24 +134,25 @@ async fn timeout_fails_queued_calls_of_same_action() {
 
 #[tokio::test]
 async fn only_idle_hosts_reuse_in_service_result() {
-    let files = Files::new(&format!("echo $1 >>calls\n{FILES}"));
+    let fixture = ScriptFixture::new(&format!("echo $1 >>calls\n{BALANCER_SCRIPT}"));
     let one = target(1);
-    let idle = Duration::from_secs(9);
-    let query = async |age| {
-        let before = files.0.lines("calls").len();
-        let (health, _) = files.1.health_within(&one, age).await.unwrap();
-        (health, before < files.0.lines("calls").len())
+    let idle_max_age = Duration::from_secs(9);
+    // Returns the target's health, and whether the query ran the script.
+    let query = async |max_age| {
+        let before = fixture.0.lines("calls").len();
+        let (health, _) = fixture.1.health_within(&one, max_age).await.unwrap();
+        (health, before < fixture.0.lines("calls").len())
     };
-    assert_eq!(query(idle).await, (TargetHealth::Absent, true));
-    assert_eq!(query(idle).await, (TargetHealth::Absent, true));
-    files.1.join(&one).await.unwrap();
-    assert_eq!(query(idle).await, (TargetHealth::InService, true));
-    assert_eq!(query(idle).await, (TargetHealth::InService, false));
+    assert_eq!(query(idle_max_age).await, (TargetHealth::Absent, true));
+    assert_eq!(query(idle_max_age).await, (TargetHealth::Absent, true));
+    fixture.1.join(&one).await.unwrap();
+    assert_eq!(query(idle_max_age).await, (TargetHealth::InService, true));
+    assert_eq!(query(idle_max_age).await, (TargetHealth::InService, false));
     assert_eq!(query(MAX_AGE_DURING_CHANGE).await, (TargetHealth::InService, true));
-    files.1.queue.0.lock().await.in_service.values_mut().for_each(|at| *at -= HEALTH_CACHE_TTL);
-    assert_eq!(query(idle).await, (TargetHealth::InService, true));
-    files.1.leave(&one).await.unwrap();
-    assert_eq!(query(idle).await, (TargetHealth::Absent, true));
+    fixture.1.queue.0.lock().await.in_service.values_mut().for_each(|at| *at -= HEALTH_CACHE_TTL);
+    assert_eq!(query(idle_max_age).await, (TargetHealth::InService, true));
+    fixture.1.leave(&one).await.unwrap();
+    assert_eq!(query(idle_max_age).await, (TargetHealth::Absent, true));
 }
 
 #[tokio::test]
@@ -173,7 +174,7 @@ async fn check_fails_with_cause_and_fix() {
         ),
         ("exit 3", "exited with code 3, without a message; run service.web.balancer.command by hand"),
     ] {
-        let fault = Files::new(text).1.check(&target(1)).await.unwrap_err();
+        let fault = ScriptFixture::new(text).1.check(&target(1)).await.unwrap_err();
         assert!(Chain(&fault).to_string().contains(expected), "{text}: {}", Chain(&fault));
     }
 }
@@ -181,17 +182,17 @@ async fn check_fails_with_cause_and_fix() {
 #[tokio::test]
 async fn unstartable_program_is_a_permanent_fault() {
     let script = Script::new("");
-    assert_eq!(script.program(TABLE).obstacle(), None);
+    assert_eq!(script.program(TABLE).start_problem(), None);
     for (name, expected) in [
         (script.path("missing").display().to_string(), "there is no such program; install it"),
         ("no-such-program".to_owned(), "there is no such program; install it"),
         (script.path("script").display().to_string(), "permission denied; make it executable"),
     ] {
         let program = Program { command: vec![name], ..script.program(TABLE) };
-        let obstacle = program.obstacle().unwrap();
-        assert!(obstacle.contains(expected), "{obstacle}");
+        let problem = program.start_problem().unwrap();
+        assert!(problem.contains(expected), "{problem}");
         let fault = balancer(program, &CallQueue::default()).check(&target(1)).await.unwrap_err();
-        assert_eq!((fault.kind, fault.source.to_string()), (FaultKind::Permanent, obstacle));
+        assert_eq!((fault.kind, fault.source.to_string()), (FaultKind::Permanent, problem));
     }
 }
 

@@ -39,10 +39,10 @@ async fn run(script: &Script, fake: &str, example: &str) -> Result<Vec<String>, 
     let mut program = script.program("inventory");
     program.command[0] = "bash".into();
     let listed = ProgramInventory::new(options(program)).list().await.map_err(|it| Chain(&it).to_string())?;
-    let shown = |Listed { host, address, zone, launched, state }| {
+    let format_host = |ListedHost { host, address, zone, launched, state }| {
         format!("{host} {} {} {launched} {state:?}", address.ip(), zone.as_deref().unwrap_or("-"))
     };
-    Ok(listed.into_iter().map(shown).collect())
+    Ok(listed.into_iter().map(format_host).collect())
 }
 
 fn droplet(id: u32, number: u8, status: &str) -> Value {
@@ -68,26 +68,26 @@ async fn only_a_destroyed_droplet_is_terminated() {
     let h1 = "h1 10.0.0.1 nyc3 1595356664 Present";
     let h2 = "h2 10.0.0.2 nyc3 1595356664 Present";
     let h2_gone = "h2 10.0.0.2 nyc3 1595356664 Terminated";
-    let with = async |others: &[Value]| {
+    let list_with = async |others: &[Value]| {
         script.write("list", &json!([&[droplet(1, 1, "active")], others].concat()).to_string());
         run(&script, DOCTL, "droplets web").await.unwrap()
     };
     let booting =
         json!({ "id": 3, "name": "h3", "status": "new", "networks": {}, "region": { "slug": "nyc3" } });
-    assert_eq!(with(&[droplet(2, 2, "active"), booting]).await, [h1, h2]);
-    assert_eq!(with(&[droplet(2, 2, "off")]).await, [h1, h2], "rebuilt under the same id");
+    assert_eq!(list_with(&[droplet(2, 2, "active"), booting]).await, [h1, h2]);
+    assert_eq!(list_with(&[droplet(2, 2, "off")]).await, [h1, h2], "rebuilt under the same id");
     script.write("get-2", &json!([droplet(2, 2, "active")]).to_string());
-    assert_eq!(with(&[]).await, [h1], "untagged");
+    assert_eq!(list_with(&[]).await, [h1], "untagged");
     script.write("get-2", &api_error("droplets/2", 500));
-    assert_eq!(with(&[]).await, [h1], "the lookup failed");
+    assert_eq!(list_with(&[]).await, [h1], "the lookup failed");
     script.write("get-2", &api_error("droplets/2", 404));
-    assert_eq!(with(&[]).await, [h2_gone, h1]);
+    assert_eq!(list_with(&[]).await, [h2_gone, h1]);
     script.write("calls", "");
-    assert_eq!(with(&[]).await, [h2_gone, h1]);
+    assert_eq!(list_with(&[]).await, [h2_gone, h1]);
     assert_eq!(script.lines("calls").len(), 1, "a termination is looked up once");
-    assert_eq!(with(&[droplet(4, 2, "active")]).await, [h1, h2], "replaced under the same name");
+    assert_eq!(list_with(&[droplet(4, 2, "active")]).await, [h1, h2], "replaced under the same name");
     script.write("get-4", &json!([droplet(4, 2, "active")]).to_string());
-    assert_eq!(with(&[]).await, [h1], "the replacement is untagged");
+    assert_eq!(list_with(&[]).await, [h1], "the replacement is untagged");
 }
 
 #[tokio::test]

@@ -6,7 +6,7 @@ use std::{
 };
 
 use model::HostId;
-use ports::{Listed, ListedState};
+use ports::{ListedHost, ListedState};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -34,13 +34,15 @@ enum State {
 
 /// Parses the host list, and returns terminated hosts first. One invalid line fails the whole output, because the rest
 /// may be wrong too. The caller prefixes the error message with the program's name.
-pub(super) fn parse(output: &str, options: &InventoryOptions) -> Result<Vec<Listed>, String> {
-    let (mut present, mut terminated) = (BTreeMap::new(), BTreeMap::new());
+pub(super) fn parse(output: &str, options: &InventoryOptions) -> Result<Vec<ListedHost>, String> {
+    let mut present = BTreeMap::new();
+    let mut terminated = BTreeMap::new();
     let mut addresses = BTreeMap::new();
     for (number, text) in (1..).zip(output.lines()).filter(|(_, text)| !text.trim().is_empty()) {
         let listed = parse_line(text, options)
             .map_err(|problem| format!("printed an invalid line {number}: {}", printable(&problem)))?;
-        let (host, address) = (listed.host.clone(), listed.address);
+        let host = listed.host.clone();
+        let address = listed.address;
         if listed.state == ListedState::Terminated {
             terminated.insert(host, listed);
         } else if present.insert(host.clone(), listed).is_some() {
@@ -62,7 +64,7 @@ pub(super) fn parse(output: &str, options: &InventoryOptions) -> Result<Vec<List
     }
 }
 
-fn parse_line(text: &str, options: &InventoryOptions) -> Result<Listed, String> {
+fn parse_line(text: &str, options: &InventoryOptions) -> Result<ListedHost, String> {
     // serde would also accept an array of the fields.
     if !text.trim_start().starts_with('{') || text.trim() == "{" {
         let start: String = text.chars().take(80).collect();
@@ -95,7 +97,7 @@ fn parse_line(text: &str, options: &InventoryOptions) -> Result<Listed, String> 
     };
     // Line order cannot replace `launched`, because sources such as DNS vary the order.
     let launched = launched.as_ref().map_or(Ok(0), whole_number)?;
-    Ok(Listed { host, address, zone, launched, state })
+    Ok(ListedHost { host, address, zone, launched, state })
 }
 
 /// Reads `launched`. Scripts often print a Unix time with a fraction, or in quotes.

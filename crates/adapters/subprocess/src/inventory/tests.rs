@@ -32,7 +32,7 @@ fn h2() -> BTreeSet<HostId> {
     ["h2".parse().unwrap()].into()
 }
 
-fn age(inventory: &ProgramInventory, seconds: u64) {
+fn backdate_last_run(inventory: &ProgramInventory, seconds: u64) {
     inventory.state.send_modify(|state| state.last.as_mut().unwrap().ended -= Duration::from_secs(seconds));
 }
 
@@ -40,7 +40,7 @@ fn age(inventory: &ProgramInventory, seconds: u64) {
 async fn all_fields_are_read() {
     let full = r#"{"host": "h3", "address": "[fd00::3]:7", "zone": "a", "launched": 9, "state": "present"}"#;
     let (_script, inventory) = listing(&[full, "", H1, H2_GONE]);
-    let listed = |host: &str, address: &str, state| Listed {
+    let listed = |host: &str, address: &str, state| ListedHost {
         host: host.parse().unwrap(),
         address: address.parse().unwrap(),
         zone: None,
@@ -50,7 +50,11 @@ async fn all_fields_are_read() {
     let expected = [
         listed("h2", "10.0.0.2:7400", ListedState::Terminated),
         listed("h1", "10.0.0.1:7400", ListedState::Present),
-        Listed { zone: Some("a".into()), launched: 9, ..listed("h3", "[fd00::3]:7", ListedState::Present) },
+        ListedHost {
+            zone: Some("a".into()),
+            launched: 9,
+            ..listed("h3", "[fd00::3]:7", ListedState::Present)
+        },
     ];
     assert_eq!(inventory.list().await.unwrap(), expected);
     assert_eq!(inventory.notice(), None);
@@ -134,13 +138,13 @@ async fn list_is_cached_and_blocks_only_when_very_stale() {
     assert_eq!(script.lines("runs").len(), 1);
 
     script.write("hosts", &[H1, H2].join("\n"));
-    age(&inventory, 30);
+    backdate_last_run(&inventory, 30);
     assert_eq!(inventory.list().await.unwrap().len(), 1, "the run is in the background");
     inventory.state.subscribe().wait_for(|state| !state.is_running).await.unwrap();
     assert_eq!(inventory.list().await.unwrap().len(), 2);
 
     script.write("hosts", H1);
-    age(&inventory, 90);
+    backdate_last_run(&inventory, 90);
     assert_eq!(inventory.list().await.unwrap().len(), 1);
     assert_eq!(script.lines("runs").len(), 3);
 }

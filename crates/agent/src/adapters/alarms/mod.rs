@@ -1,7 +1,8 @@
 //! Reads an alarm from its source.
 //!
 //! Guarantees: only sources that this host's `[alarms]` allows are contacted, and each reading has a timeout. Redirects
-//! are not followed. No reason quotes a web server's response, because every viewer can read it.
+//! are not followed. The reason for an unknown reading never quotes a web server's response body, because anyone with
+//! the viewer role can see that reason.
 
 mod prometheus;
 
@@ -14,11 +15,11 @@ use model::{
 use ports::fault::Chain;
 use subprocess::Program;
 
-use super::{Adapters, headers::headers_for, programs::in_table};
+use super::{Adapters, headers::headers_for, programs::configured_program};
 
 const HEADERS_KEY: &str = "alarms.headers";
 
-/// A reading, and the answer that it was derived from.
+/// A reading, and the raw value that it was derived from, such as a query result or an HTTP status.
 type Sample = (AlarmReading, Option<String>);
 
 impl Adapters {
@@ -31,8 +32,8 @@ impl Adapters {
             }
             Ok(AllowedSource::Url(url)) => read_url(&http, url).await,
             Ok(AllowedSource::CloudWatch(arn)) => Ok((self.aws().read_alarm(&arn).await, None)),
-            Ok(AllowedSource::Program(name, it)) => {
-                Ok((subprocess::read_alarm(&alarm_program(name, it), query).await, None))
+            Ok(AllowedSource::Program(name, program)) => {
+                Ok((subprocess::read_alarm(&alarm_program(name, program), query).await, None))
             }
             Err(refusal) => Err(refusal),
         };
@@ -42,7 +43,7 @@ impl Adapters {
 
 /// Warnings about programs that cannot be started, and header files that cannot be read.
 pub(crate) fn alarm_warnings(settings: &Alarms) -> impl Iterator<Item = String> {
-    let programs = settings.programs.iter().filter_map(|(name, it)| alarm_program(name, it).obstacle());
+    let programs = settings.programs.iter().filter_map(|(name, it)| alarm_program(name, it).start_problem());
     let headers =
         settings.headers.iter().filter_map(|it| headers_for(HEADERS_KEY, &settings.headers, &it.url).err());
     let problems = programs.chain(headers.map(|fault| Chain(&fault).to_string()));
@@ -50,7 +51,7 @@ pub(crate) fn alarm_warnings(settings: &Alarms) -> impl Iterator<Item = String> 
 }
 
 fn alarm_program(name: &str, program: &config::Program) -> Program {
-    in_table(format!("alarms.program.{name}"), program)
+    configured_program(format!("alarms.program.{name}"), program)
 }
 
 async fn read_url(http: &Http<'_>, url: &str) -> Result<Sample, String> {
@@ -59,7 +60,7 @@ async fn read_url(http: &Http<'_>, url: &str) -> Result<Sample, String> {
     match status {
         status if status.is_success() => Ok((AlarmReading::Quiet, value)),
         StatusCode::SERVICE_UNAVAILABLE => Ok((AlarmReading::Firing, value)),
-        status => Err(unexpected(status, "it must answer 2xx for quiet, or 503 for firing")),
+        status => Err(describe_status(status, "it must answer 2xx for quiet, or 503 for firing")),
     }
 }
 
@@ -73,14 +74,14 @@ impl Http<'_> {
         let headers =
             headers_for(HEADERS_KEY, &self.settings.headers, url).map_err(|it| Chain(&it).to_string())?;
         let headers = headers.0.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-        // A proxy's cached response could be older than the wave.
+        // Bypass caches: a proxy's cached response could predate the rollout wave that is being checked.
         let request = Request::get(url).header("cache-control", "no-cache").headers(headers);
         let limits = Limits { total: Some(self.settings.timeout), ..Limits::default() };
-        self.client.send(request, limits).await.map_err(|error| failed(&error))
+        self.client.send(request, limits).await.map_err(|error| describe_error(&error))
     }
 }
 
-fn failed(error: &httpclient::Error) -> String {
+fn describe_error(error: &httpclient::Error) -> String {
     match error {
         httpclient::Error::Timeout { .. } => format!("{error}; check the server, or raise alarms.timeout"),
         _ => error.to_string(),
@@ -88,7 +89,7 @@ fn failed(error: &httpclient::Error) -> String {
 }
 
 /// Describes an unexpected HTTP status. Suggests `fix`, except for redirects and authentication errors.
-fn unexpected(status: StatusCode, fix: &str) -> String {
+fn describe_status(status: StatusCode, fix: &str) -> String {
     let fix = match status.as_u16() {
         300..=399 => "redirects are not followed, so use the final URL",
         401 | 403 => "check the credentials in alarms.headers",

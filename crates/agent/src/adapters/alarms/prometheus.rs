@@ -12,7 +12,7 @@ use model::{
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
-use super::{Http, Sample, failed, unexpected};
+use super::{Http, Sample, describe_error, describe_status};
 
 /// The HTTP library rejects URLs of 64 KiB or more.
 const URL_LIMIT_BYTES: usize = 65_000;
@@ -21,38 +21,39 @@ const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'
 
 const TOO_LONG: &str = "the query is too long with this many hosts; use $changed and $unchanged less often";
 const INCOMPLETE: &str = "the server warns that the result is incomplete; run the query there to see why";
-const AGGREGATE: &str = "reduce it to one number with sum() or max()";
+const AGGREGATE_HINT: &str = "reduce it to one number with sum() or max()";
 const NOT_PROMETHEUS: &str = "the response is not a query result; set `prometheus` to the server's base URL";
 const NEEDS_SIGNATURE: &str = "the server answered 403; Amazon Managed Prometheus needs signed requests, so \
      query it through a signing proxy whose role allows aps:QueryMetrics";
 
 pub(super) async fn read(http: &Http<'_>, endpoint: &str, query: &str) -> Result<Sample, String> {
     let url = format!("{endpoint}?query={}", utf8_percent_encode(query, ENCODED));
-    if URL_LIMIT_BYTES < url.len() {
+    if url.len() > URL_LIMIT_BYTES {
         return Err(TOO_LONG.into());
     }
     let mut response = http.get(&url).await?;
     if !response.status().is_success() {
-        return Err(refusal(endpoint, response.status()));
+        return Err(explain_status(endpoint, response.status()));
     }
-    let body = response.prefix(RESPONSE_LIMIT_BYTES + 1).await.map_err(|error| failed(&error))?;
-    if RESPONSE_LIMIT_BYTES < body.len() {
-        return Err(format!("the query's result is too large; {AGGREGATE}"));
+    let body = response.prefix(RESPONSE_LIMIT_BYTES + 1).await.map_err(|error| describe_error(&error))?;
+    if body.len() > RESPONSE_LIMIT_BYTES {
+        return Err(format!("the query's result is too large; {AGGREGATE_HINT}"));
     }
     let value = number(&body)?;
     Ok((if value == 0.0 { AlarmReading::Quiet } else { AlarmReading::Firing }, Some(value.to_string())))
 }
 
-fn refusal(endpoint: &str, status: StatusCode) -> String {
+fn explain_status(endpoint: &str, status: StatusCode) -> String {
     let fix = match status.as_u16() {
-        // A workspace has this path behind a signing proxy too. No fixed header can authorize the request.
+        // This path identifies an Amazon Managed Prometheus workspace, even behind a signing proxy. It needs signed
+        // requests, so the usual advice to check `alarms.headers` would not help.
         403 if endpoint.contains("/workspaces/ws-") => return NEEDS_SIGNATURE.into(),
         400 | 422 => "the query is invalid; run it in Prometheus to see why",
         404 => "set `prometheus` to the server's base URL",
         414 | 431 => TOO_LONG,
         _ => "check Prometheus",
     };
-    unexpected(status, fix)
+    describe_status(status, fix)
 }
 
 fn number(body: &[u8]) -> Result<f64, String> {
@@ -68,7 +69,9 @@ fn number(body: &[u8]) -> Result<f64, String> {
                 "the query has no result; check that its series have data, and compare with `> bool`".into(),
             );
         }
-        (Some("vector"), all) => return Err(format!("the query has {} results; {AGGREGATE}", all.len())),
+        (Some("vector"), all) => {
+            return Err(format!("the query has {} results; {AGGREGATE_HINT}", all.len()));
+        }
         _ => &Value::Null,
     };
     match value.as_str().and_then(|text| text.parse::<f64>().ok()) {
@@ -81,8 +84,8 @@ fn number(body: &[u8]) -> Result<f64, String> {
     }
 }
 
-/// VictoriaMetrics sets `isPartial`. Prometheus and Thanos name an unreachable store in `warnings`, where they also put
-/// PromQL's remarks about the query itself.
+/// Whether the server reports an incomplete result. VictoriaMetrics sets `isPartial`. Prometheus and Thanos name an
+/// unreachable store in `warnings`. That list also holds PromQL's remarks about the query itself, which are ignored.
 fn is_partial(response: &Value) -> bool {
     let is_remark = |text: &str| text.contains("PromQL info") || text.contains("PromQL warning");
     let mut warnings = response["warnings"].as_array().into_iter().flatten();
@@ -91,11 +94,11 @@ fn is_partial(response: &Value) -> bool {
 
 /// Replaces `$changed` and `$unchanged` in `text`.
 pub(super) fn expand(text: &str, query: &AlarmQuery, fleet: &Fleet) -> String {
-    let of = |hosts: &[HostId]| {
+    let pattern_for = |hosts: &[HostId]| {
         let addresses = hosts.iter().filter_map(|host| fleet.hosts.get(host)).map(|host| host.address.ip());
         pattern(hosts, addresses)
     };
-    text.replace(CHANGED, &of(&query.changed)).replace(UNCHANGED, &of(&query.unchanged))
+    text.replace(CHANGED, &pattern_for(&query.changed)).replace(UNCHANGED, &pattern_for(&query.unchanged))
 }
 
 /// A regular expression for these names and addresses, with any port or none. It has no backslashes, whose meaning
@@ -144,7 +147,7 @@ mod tests {
             ("http://127.0.0.1:8005/workspaces/ws-1", "aps:QueryMetrics"),
             ("https://prometheus.example.com", "alarms.headers"),
         ] {
-            let reason = refusal(&format!("{base}/api/v1/query"), StatusCode::FORBIDDEN);
+            let reason = explain_status(&format!("{base}/api/v1/query"), StatusCode::FORBIDDEN);
             assert!(reason.contains(advice), "{reason}");
         }
     }

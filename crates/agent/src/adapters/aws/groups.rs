@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, net::IpAddr, time::Duration};
 
 use aws::Group;
-use ports::{BalancerGroups, Fault, Target, TargetHealth, balancer::Swept};
+use ports::{BalancerGroups, Fault, Target, TargetHealth, balancer::SweepResult};
 
 use super::Aws;
 
@@ -16,13 +16,13 @@ impl BalancerGroups for Aws {
         age: Duration,
     ) -> Result<(TargetHealth, Duration), Fault> {
         let (region, group) = group(arn, target.address.port());
-        self.health_cache.of(region, &group, target, age).await
+        self.health_cache.get(region, &group, target, age).await
     }
 
-    async fn sweep(&self, arn: &str, port: u16, addresses: &BTreeSet<IpAddr>) -> Result<Swept, Fault> {
+    async fn sweep(&self, arn: &str, port: u16, addresses: &BTreeSet<IpAddr>) -> Result<SweepResult, Fault> {
         let (region, group) = group(arn, port);
         let swept = self.session.sweep(region, &group, addresses).await?;
-        Ok(Swept { deregistered: swept.deregistered, remaining: swept.left })
+        Ok(SweepResult { deregistered: swept.deregistered, remaining: swept.remaining })
     }
 }
 

@@ -51,7 +51,9 @@ pub(crate) struct AwsIdentity {
 
 impl AwsIdentity {
     pub(super) fn new(session: Session, settings: Arc<Settings>, inventory: Arc<dyn Inventory>) -> Self {
-        let (sts, own, sts_permits) = (session.sts(), Mutex::default(), Semaphore::new(MAX_STS_CALLS));
+        let sts = session.sts();
+        let own = Mutex::default();
+        let sts_permits = Semaphore::new(MAX_STS_CALLS);
         Self { session, sts, settings, inventory, own, sts_permits }
     }
 }
@@ -72,7 +74,7 @@ impl CloudIdentity for AwsIdentity {
         Ok(format!("STS knows this host as {} in account {}", own.principal, own.account))
     }
 
-    async fn verify(&self, proof: &str, binding: Binding, at: IpAddr) -> Result<Owner, String> {
+    async fn verify(&self, proof: &str, binding: Binding, peer_ip: IpAddr) -> Result<Owner, String> {
         let proof: Proof =
             serde_json::from_str(proof).map_err(|error| format!("its proof is malformed: {error}"))?;
         let permit = self.sts_permits.acquire().await.map_err(|error| error.to_string())?;
@@ -86,8 +88,8 @@ impl CloudIdentity for AwsIdentity {
             Principal::Role { id, session, .. } if own.has_role(&id) || is_recreated_role(&own, &caller) => {
                 let host = session.parse::<HostId>().map_err(|error| error.to_string())?;
                 caller.check_instance(&host, &own).map_err(|mismatch| mismatch.to_string())?;
-                check_agent_key(&host, self.listed_address(&host, at).await?, binding.key).await?;
-                return Ok(Owner::Host { host, address: at });
+                check_agent_key(&host, self.listed_address(&host, peer_ip).await?, binding.key).await?;
+                return Ok(Owner::Host { host, address: peer_ip });
             }
             Principal::Role { name, session, .. } => (true, name, session),
             Principal::User { name, .. } => (false, name, String::new()),
@@ -111,19 +113,21 @@ impl AwsIdentity {
         proof.map_err(|fault| Chain(&fault).to_string())
     }
 
-    /// This host's own identity, from a proof that it signs itself. A role that was deleted and recreated has a new id,
-    /// which this host may have by now. So the lookup is repeated when a caller has the same role name and a different id.
+    /// This host's own identity, which it learns by sending its own proof to STS. The result is cached. It is looked up
+    /// again if `caller` has the same role name but a different role id: the role may have been deleted and recreated,
+    /// in which case this host may have the new id too.
     async fn own_identity(&self, caller: &Caller) -> Result<Caller, String> {
         let mut own = self.own.lock().await;
-        if let Some((at, known)) = &*own
-            && (!is_recreated_role(known, caller) || at.elapsed() < OWN_IDENTITY_REFRESH)
+        if let Some((fetched_at, cached)) = &*own
+            && (!is_recreated_role(cached, caller) || fetched_at.elapsed() < OWN_IDENTITY_REFRESH)
         {
-            return Ok(known.clone());
+            return Ok(cached.clone());
         }
-        let found = self.ask_sts().await;
-        let found = found.map_err(|why| format!("this host cannot determine its own AWS identity: {why}"))?;
-        *own = Some((Instant::now(), found.clone()));
-        Ok(found)
+        let identity = self.ask_sts().await;
+        let identity =
+            identity.map_err(|why| format!("this host cannot determine its own AWS identity: {why}"))?;
+        *own = Some((Instant::now(), identity.clone()));
+        Ok(identity)
     }
 
     async fn ask_sts(&self) -> Result<Caller, String> {
@@ -133,22 +137,22 @@ impl AwsIdentity {
     }
 
     /// The agent address that EC2 lists for `host`. An instance that is not listed yet is refused, and will retry.
-    async fn listed_address(&self, host: &HostId, at: IpAddr) -> Result<SocketAddr, String> {
+    async fn listed_address(&self, host: &HostId, peer_ip: IpAddr) -> Result<SocketAddr, String> {
         let listed = self.inventory.list().await.map_err(|fault| Chain(&fault).to_string())?;
         match listed.iter().find(|listed| listed.host == *host) {
             None => Err(format!("EC2 does not list {host} in this fleet yet")),
-            Some(found) if found.state == ListedState::Terminated => Err(format!("{host} is terminated")),
-            Some(found) if found.address.ip().to_canonical() != at => {
-                Err(format!("{host} is at {}, but the connection comes from {at}", found.address.ip()))
+            Some(entry) if entry.state == ListedState::Terminated => Err(format!("{host} is terminated")),
+            Some(entry) if entry.address.ip().to_canonical() != peer_ip => {
+                Err(format!("{host} is at {}, but the connection comes from {peer_ip}", entry.address.ip()))
             }
-            Some(found) => Ok(found.address),
+            Some(entry) => Ok(entry.address),
         }
     }
 }
 
 async fn check_agent_key(host: &HostId, address: SocketAddr, key: KeyId) -> Result<(), String> {
     match timeout(CONNECT_BACK_TIMEOUT, tls::key_at(address)).await {
-        Ok(Ok(shown)) if shown == Some(key) => Ok(()),
+        Ok(Ok(presented)) if presented == Some(key) => Ok(()),
         Ok(Ok(_)) => Err(format!("the agent of {host} at {address} has another key")),
         Ok(Err(error)) => Err(format!("connect back to the agent of {host} at {address}: {error}")),
         Err(_) => Err(format!("the agent of {host} does not answer at {address}")),
@@ -157,8 +161,8 @@ async fn check_agent_key(host: &HostId, address: SocketAddr, key: KeyId) -> Resu
 
 fn is_recreated_role(own: &Caller, other: &Caller) -> bool {
     match (&own.principal, &other.principal) {
-        (Principal::Role { name, id, .. }, Principal::Role { name: theirs, id: other_id, .. }) => {
-            own.account == other.account && name == theirs && id != other_id
+        (Principal::Role { name, id, .. }, Principal::Role { name: other_name, id: other_id, .. }) => {
+            own.account == other.account && name == other_name && id != other_id
         }
         _ => false,
     }

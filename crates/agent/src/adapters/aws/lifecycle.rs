@@ -48,7 +48,7 @@ impl lifecycle::Hook for GroupHook {
     }
 
     fn heartbeat_interval(&self) -> Duration {
-        self.hook.pause()
+        self.hook.heartbeat_interval()
     }
 
     async fn heartbeat(&self) -> Result<bool, Fault> {

@@ -14,13 +14,14 @@ use ports::{
     Balancer, BalancerGroups, Channel, Fault, FaultKind, Inventory, Lifecycle, Secret, SecretSource,
     alarm::AlarmArn,
     channel::Address,
-    origin::{Opened, Resume},
+    origin::{OpenArchive, Resume},
 };
 
 use self::{identity::AwsIdentity, targets::Targets};
 use super::{AdapterError, CloudIdentity, LeaderHealth, instance::MetadataError};
 
-/// Shorter than the limit for the whole check, so that the errors found by then are reported.
+/// Timeout for checking secrets. Shorter than that of the whole configuration check, so that the errors found so far can
+/// still be reported.
 const SECRETS_CHECK_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// A session with AWS. Clones share it.
@@ -46,7 +47,7 @@ impl Aws {
         // Only an EC2 inventory implies that this host is an instance with a metadata service.
         let session = if uses_ec2 { session.on_instance() } else { session };
         match session.region() {
-            // The ARN of a target group names its region.
+            // Only the EC2 inventory needs a default region. A target group's ARN names its own region.
             None if uses_ec2 => Err(AdapterError::NoRegion),
             _ => Ok(Self::new(session)),
         }
@@ -60,8 +61,8 @@ impl Aws {
     /// Asks the metadata service for this instance's id, address and zone.
     pub(super) async fn instance(partial: &Partial) -> Result<config::Instance, MetadataError> {
         let identity = aws::identity(None).await.map_err(|error| MetadataError::Request(error.into()))?;
-        let kind = kind(partial.address);
-        let address = identity.addresses.of(kind);
+        let kind = address_kind(partial.address);
+        let address = identity.addresses.get(kind);
         let address = address.ok_or_else(|| MetadataError::NoAddress {
             host: identity.host.clone(),
             kind: kind.display_name(),
@@ -70,8 +71,12 @@ impl Aws {
     }
 
     pub(super) fn inventory(&self, ec2: &config::Ec2) -> Arc<dyn Inventory> {
-        let fleet =
-            Fleet { tags: ec2.tags.clone(), address: kind(ec2.address), port: ec2.port, poll: ec2.poll };
+        let fleet = Fleet {
+            tags: ec2.tags.clone(),
+            address: address_kind(ec2.address),
+            port: ec2.port,
+            poll: ec2.poll,
+        };
         Arc::new(self.session.inventory(fleet))
     }
 
@@ -121,38 +126,42 @@ impl Aws {
         Ok(Box::new(self.session.object(address).ok_or(AdapterError::BucketRegion)?))
     }
 
-    pub(super) async fn archive(&self, address: &Address, resume: Option<&Resume>) -> Result<Opened, Fault> {
+    pub(super) async fn archive(
+        &self,
+        address: &Address,
+        resume: Option<&Resume>,
+    ) -> Result<OpenArchive, Fault> {
         let no_region =
             || Fault::new(FaultKind::Permanent, format!("read {address}"), AdapterError::BucketRegion);
-        self.session.object(address).ok_or_else(no_region)?.open(resume).await.map(Opened::boxed)
+        self.session.object(address).ok_or_else(no_region)?.open(resume).await.map(OpenArchive::boxed)
     }
 
-    pub(super) async fn warnings(&self, settings: &Settings, found: &mut Vec<String>) {
+    pub(super) async fn warnings(&self, settings: &Settings, warnings: &mut Vec<String>) {
         let infrastructure = async {
-            found.extend(self.session.scaling_warnings(settings.cluster.bootstrap_expect).await);
+            warnings.extend(self.session.scaling_warnings(settings.cluster.bootstrap_expect).await);
             for (name, service) in &settings.services {
                 if let Some(config::Balancer::Aws { groups }) = &service.balancer {
                     let groups = self.target_groups(groups, service.address.port(), &SavedState::default());
-                    found
+                    warnings
                         .extend(groups.warnings().await.iter().map(|text| format!("service {name}: {text}")));
                 }
             }
         };
         let ((), secrets) = tokio::join!(infrastructure, self.secret_warnings(settings));
-        found.extend(secrets);
+        warnings.extend(secrets);
     }
 
     async fn secret_warnings(&self, settings: &Settings) -> Vec<String> {
         let all = settings.services.values().flat_map(|service| service.secrets.values());
-        let all: BTreeSet<_> = all.map(Secret::whole).collect();
+        let all: BTreeSet<_> = all.map(Secret::without_key).collect();
         let (errors, unchecked) = self.session.check_secrets(&all, SECRETS_CHECK_TIMEOUT).await;
         let mut warnings = Vec::new();
         for (name, service) in &settings.services {
-            let own: BTreeSet<_> = service.secrets.values().map(Secret::whole).collect();
-            let errors = errors.iter().filter(|(secret, _)| own.contains(secret));
+            let service_secrets: BTreeSet<_> = service.secrets.values().map(Secret::without_key).collect();
+            let errors = errors.iter().filter(|(secret, _)| service_secrets.contains(secret));
             warnings.extend(errors.map(|(_, error)| format!("service {name}: {error}")));
         }
-        if 0 < unchecked {
+        if unchecked > 0 {
             warnings.push(format!(
                 "{unchecked} of {} secrets were not checked: reading them all takes over {} s. The agent reads them before a rollout",
                 all.len(),
@@ -162,15 +171,15 @@ impl Aws {
         warnings
     }
 
-    fn target_groups(&self, groups: &[TargetGroup], first_port: u16, before: &SavedState) -> TargetGroups {
+    fn target_groups(&self, groups: &[TargetGroup], first_port: u16, saved: &SavedState) -> TargetGroups {
         let region = groups.first().map_or("", |group| group.region.as_str());
-        let of = |TargetGroup { arn, name, port, .. }: &TargetGroup| Group {
+        let to_group = |TargetGroup { arn, name, port, .. }: &TargetGroup| Group {
             arn: arn.clone(),
             name: name.clone(),
             port: *port,
         };
-        let groups = groups.iter().map(of).collect();
-        let groups = self.session.target_groups(region, groups, first_port).with_saved_state(before);
+        let groups = groups.iter().map(to_group).collect();
+        let groups = self.session.target_groups(region, groups, first_port).with_saved_state(saved);
         match nlb_drain_for_tests() {
             Some(drain) => groups.with_network_drain(drain),
             None => groups,
@@ -184,7 +193,7 @@ fn nlb_drain_for_tests() -> Option<Duration> {
     secs.parse().ok().map(Duration::from_secs)
 }
 
-fn kind(kind: config::AddressKind) -> AddressKind {
+fn address_kind(kind: config::AddressKind) -> AddressKind {
     match kind {
         config::AddressKind::PrivateIpv4 => AddressKind::PrivateIpv4,
         config::AddressKind::PublicIpv4 => AddressKind::PublicIpv4,

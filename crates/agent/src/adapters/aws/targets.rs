@@ -33,7 +33,7 @@ impl Targets {
         leader: Arc<dyn LeaderHealth>,
     ) -> Self {
         let registrations = Registrations::open(dir);
-        let direct = aws.target_groups(groups, first_port, &registrations.before(clock::now()));
+        let direct = aws.target_groups(groups, first_port, &registrations.saved_state(clock::now()));
         Self { direct, groups: groups.to_vec(), first_port, leader, registrations }
     }
 
@@ -54,22 +54,23 @@ impl Targets {
         let Some(answers) = answers.into_iter().collect::<Option<Vec<_>>>() else { return Ok(None) };
         let oldest = answers.iter().map(|(_, age)| *age).max().unwrap_or_default();
         let names = self.groups.iter().map(|group| group.name.as_str());
-        let named: Vec<_> = names.zip(answers.into_iter().map(|(standing, _)| standing)).collect();
-        Ok(Some((combine_health(&named), oldest)))
+        let by_group: Vec<_> =
+            names.zip(answers.into_iter().map(|(target_health, _)| target_health)).collect();
+        Ok(Some((combine_health(&by_group), oldest)))
     }
 }
 
 #[ports::async_trait]
 impl Balancer for Targets {
     async fn join(&self, target: &Target) -> Result<(), Fault> {
-        self.registrations.join()?;
+        self.registrations.prepare_join()?;
         self.direct.join(target).await
     }
 
     async fn leave(&self, target: &Target) -> Result<Option<Duration>, Fault> {
-        self.registrations.leave(self.direct.registered(target).await)?;
+        self.registrations.prepare_leave(self.direct.registered(target).await)?;
         let drain = self.direct.leave(target).await?;
-        self.registrations.left(clock::now())?;
+        self.registrations.mark_deregistered(clock::now())?;
         Ok(drain)
     }
 

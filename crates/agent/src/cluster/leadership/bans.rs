@@ -1,4 +1,4 @@
-//! Rejects a ban that would cost the cluster its majority, since lifting the ban would need one.
+//! Rejects a ban that would leave the cluster without a majority of voters, because it could then never be lifted.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -17,13 +17,14 @@ impl Leadership {
         fleet: &Fleet,
         voters: &BTreeSet<HostId>,
     ) -> Result<(), Refusal> {
-        let (profiles, reachable) = (self.profiles(fleet), self.reported_within(Duration::MAX));
+        let profiles = self.profiles(fleet);
+        let reachable = self.reported_within(Duration::MAX);
         let matches_host = |ban: &Ban, host: &HostId| match ban {
             Ban::Person(_) => false,
             Ban::Host(banned) => banned == host,
             Ban::Key(key) => {
                 profiles.0.get(host).is_some_and(|profile| profile.keys.contains(key))
-                    || fleet.keyring.of(host).any(|own| own == *key)
+                    || fleet.keyring.host_keys(host).any(|own| own == *key)
             }
         };
         let is_usable = |host: &&HostId| {

@@ -35,12 +35,12 @@ pub(crate) struct HostProfile {
     pub(crate) ahead_ms: Option<i64>,
     /// The keys that the host is known to use.
     pub(crate) keys: Vec<KeyId>,
-    /// The host's certificate and CA, if they expire soon.
+    /// The expiry dates of the host's certificate and CA, if they are near.
     pub(crate) expiries: Expiries,
     /// The services for which the host requires signatures.
     pub(crate) signed_services: BTreeSet<String>,
     pub(crate) notify_targets: Vec<String>,
-    /// The balancer in use, by service, in the form of a declaration; empty for a headless service.
+    /// The balancer that each service currently uses, formatted as in a declaration. Empty for a service without one.
     pub(crate) applied_balancers: BTreeMap<ServiceName, String>,
     /// A checksum of the variables that the host gives to each service.
     pub(crate) variables: BTreeMap<ServiceName, u32>,
@@ -60,20 +60,23 @@ impl HostProfile {
         }
     }
 
-    /// A remote host's notification targets, limited like its notices.
+    /// Filters a remote host's notification targets, limiting their number and length to bound the leader's memory use.
     pub(crate) fn bounded_targets(names: &[String]) -> Vec<String> {
         let is_plain = |name: &&String| name.len() <= MAX_NOTICE_CHARS && !name.contains(char::is_control);
         names.iter().filter(is_plain).take(MAX_TARGETS).cloned().collect()
     }
 
-    /// A remote host's balancers, limited like its notices.
+    /// Filters a remote host's balancers, limiting their number and length to bound the leader's memory use.
     pub(crate) fn bounded_balancers(reported: &[api::v1::AppliedBalancer]) -> BTreeMap<ServiceName, String> {
         let bounded = reported.iter().filter(|it| it.balancer.len() <= MAX_BALANCER_BYTES).take(MAX_SERVICES);
         bounded.filter_map(|it| Some((it.service.parse().ok()?, it.balancer.clone()))).collect()
     }
 
-    /// A remote host's silent balancers. Their sources appear in advice, so they must look like addresses.
-    pub(crate) fn bounded_silences(reported: &[api::v1::SilentBalancer]) -> Vec<api::v1::SilentBalancer> {
+    /// Filters a remote host's reports of balancers that are not sending health checks. Each `source` is quoted in
+    /// advice to operators, so it must look like an address.
+    pub(crate) fn bounded_silent_balancers(
+        reported: &[api::v1::SilentBalancer],
+    ) -> Vec<api::v1::SilentBalancer> {
         let valid = reported.iter().filter(|it| {
             it.service.parse::<ServiceName>().is_ok()
                 && it.source.len() <= MAX_SOURCE_BYTES
@@ -90,14 +93,14 @@ impl HostProfile {
             .collect()
     }
 
-    /// The balancer that a service uses on this host. Its declaration follows the configuration files, which may not be
-    /// applied yet, and so is only the fallback for older agents.
+    /// The balancer that a service currently uses on this host. For older agents, which do not report it, falls back to
+    /// the host's declaration. That reflects the configuration files, which the host may not have applied yet.
     pub(crate) fn applied_balancer<'a>(
         &'a self,
         service: &ServiceName,
-        here: &'a HostService,
+        host_service: &'a HostService,
     ) -> Option<&'a str> {
-        self.applied_balancers.get(service).or(here.declaration.balancer.as_ref()).map(String::as_str)
+        self.applied_balancers.get(service).or(host_service.declaration.balancer.as_ref()).map(String::as_str)
     }
 
     fn notification_notices(&self, level: u32, targets: &BTreeSet<&String>) -> Vec<String> {
@@ -127,10 +130,12 @@ impl HostProfiles {
         self.hosts(|profile| any_has_tls && profile.roles.is_empty())
     }
 
-    /// The hosts whose roles differ from those of `than`.
-    pub(crate) fn other_roles(&self, than: &HostId) -> Vec<String> {
-        let own = self.0.get(than).map(|profile| &profile.roles).filter(|roles| !roles.is_empty());
-        self.hosts(|profile| own.is_some_and(|own| !profile.roles.is_empty() && profile.roles != *own))
+    /// The hosts whose roles differ from those of `reference`.
+    pub(crate) fn role_mismatches(&self, reference: &HostId) -> Vec<String> {
+        let expected = self.0.get(reference).map(|profile| &profile.roles).filter(|roles| !roles.is_empty());
+        self.hosts(|profile| {
+            expected.is_some_and(|expected| !profile.roles.is_empty() && profile.roles != *expected)
+        })
     }
 
     /// Whether every host has reported that it does not have this notification target.
@@ -141,7 +146,8 @@ impl HostProfiles {
                 .all(|(host, _)| self.0.get(host).is_some_and(|it| !it.notify_targets.contains(name)))
     }
 
-    /// Each notice, with the hosts that have it. `expired`: hosts that were refused for their certificates.
+    /// Each notice, with the hosts that it applies to. `expired` lists the hosts whose calls were refused because their
+    /// certificates have expired.
     pub(crate) fn notices(&self, fleet: &Fleet, expired: &BTreeMap<HostId, Expiry>) -> Vec<api::v1::Notice> {
         let mut all: BTreeMap<String, Vec<String>> = BTreeMap::new();
         let signed: BTreeSet<&String> =
@@ -152,68 +158,69 @@ impl HostProfiles {
             let profile = self.0.get(host);
             let expiries = profile.map(|profile| profile.expiries).unwrap_or_default();
             let certificate = expired.get(host).copied().or(expiries.certificate);
-            let certificate = certificate.map(|it| expiring("certificate", it, api::RENEW_HOST_HINT));
-            let ca = expiries.ca.map(|it| expiring("CA", it, api::REPLACE_CA_HINT));
+            let certificate = certificate.map(|it| expiry_notice("certificate", it, api::RENEW_HOST_HINT));
+            let ca = expiries.ca.map(|it| expiry_notice("CA", it, api::REPLACE_CA_HINT));
             let unsigned = record.services.keys().map(ToString::to_string).filter(|service| {
                 signed.contains(service)
-                    && LEVEL_3 <= record.level
+                    && record.level >= LEVEL_3
                     && profile.is_some_and(|profile| !profile.signed_services.contains(service))
             });
             let unsigned = unsigned.map(|service| format!("runs unsigned releases of {service}, while other hosts require signatures: set service.{service}.signatures"));
-            let own = profile.into_iter().flat_map(|profile| profile.notices.iter().cloned());
+            let reported = profile.into_iter().flat_map(|profile| profile.notices.iter().cloned());
             let notify = profile.into_iter().flat_map(|it| it.notification_notices(fleet.level, &targets));
-            for text in own.chain(certificate).chain(ca).chain(unsigned).chain(notify) {
+            for text in reported.chain(certificate).chain(ca).chain(unsigned).chain(notify) {
                 all.entry(text).or_default().push(host.to_string());
             }
         }
-        all.extend(fleet.services.keys().filter_map(|service| self.other_variables(fleet, service)));
+        all.extend(fleet.services.keys().filter_map(|service| self.variables_notice(fleet, service)));
         all.into_iter().map(|(text, hosts)| api::v1::Notice { text, hosts }).collect()
     }
 
-    /// The notice for hosts whose variables differ from those of most others. If no two of three or more hosts agree, a
-    /// variable is meant to differ.
-    fn other_variables(&self, fleet: &Fleet, service: &ServiceName) -> Option<(String, Vec<String>)> {
+    /// The notice for hosts whose environment variables differ from those of most other hosts. Returns `None` if there
+    /// are three or more hosts and all of them differ, because a variable is then assumed to be host-specific.
+    fn variables_notice(&self, fleet: &Fleet, service: &ServiceName) -> Option<(String, Vec<String>)> {
         let mut groups: BTreeMap<u32, Vec<String>> = BTreeMap::new();
-        for (host, _) in fleet.declaring(service) {
+        for (host, _) in fleet.hosts_declaring(service) {
             if let Some(digest) = self.0.get(host).and_then(|profile| profile.variables.get(service)) {
                 groups.entry(*digest).or_default().push(host.to_string());
             }
         }
         let mut groups: Vec<Vec<String>> = groups.into_values().collect();
         groups.sort_by_key(|hosts| (std::cmp::Reverse(hosts.len()), hosts[0].clone()));
-        let (usual, others) = groups.split_first()?;
+        let (largest, others) = groups.split_first()?;
         let text = format!(
             "gives {service} other variables than {} does: compare their environment and environment_files",
-            usual[0]
+            largest[0]
         );
-        (others.len() == 1 || (!others.is_empty() && 1 < usual.len())).then(|| (text, others.concat()))
+        (others.len() == 1 || (!others.is_empty() && largest.len() > 1)).then(|| (text, others.concat()))
     }
 
     /// The hosts whose clocks are far from most others.
     pub(crate) fn wrong_clocks(&self) -> Vec<String> {
         let median = self.median_ms();
-        self.hosts(|profile| profile.ahead_ms.is_some_and(|ahead| MAX_CLOCK_SKEW_MS < ahead.abs_diff(median)))
+        self.hosts(|profile| profile.ahead_ms.is_some_and(|ahead| ahead.abs_diff(median) > MAX_CLOCK_SKEW_MS))
     }
 
-    /// The median time of the hosts, given the leader's time `own`.
-    pub(crate) fn time(&self, own: WallTime) -> WallTime {
-        WallTime(own.0.saturating_add_signed(self.median_ms()))
+    /// The median of the hosts' clocks.
+    pub(crate) fn median_time(&self, leader_time: WallTime) -> WallTime {
+        WallTime(leader_time.0.saturating_add_signed(self.median_ms()))
     }
 
-    /// The median clock offset. Shifting it takes two hosts, because a single one may lie.
+    /// The median offset of the hosts' clocks from the leader's. Returns 0 for fewer than three reports, so that a
+    /// single host with a wrong clock cannot determine the result.
     fn median_ms(&self) -> i64 {
         let mut all: Vec<i64> = self.0.values().filter_map(|profile| profile.ahead_ms).collect();
         all.sort_unstable();
         if all.len() < 3 { 0 } else { all[all.len() / 2] }
     }
 
-    fn hosts(&self, wanted: impl Fn(&HostProfile) -> bool) -> Vec<String> {
-        self.0.iter().filter(|(_, profile)| wanted(profile)).map(|(host, _)| host.to_string()).collect()
+    fn hosts(&self, predicate: impl Fn(&HostProfile) -> bool) -> Vec<String> {
+        self.0.iter().filter(|(_, profile)| predicate(profile)).map(|(host, _)| host.to_string()).collect()
     }
 }
 
 /// Formats an expiry notice. It omits the time of day, so that certificates that were issued together share one notice.
-fn expiring(what: &str, expiry: Expiry, remedy: &str) -> String {
+fn expiry_notice(subject: &str, expiry: Expiry, remedy: &str) -> String {
     let expires = if expiry.has_passed() { "expired" } else { "expires" };
-    format!("its {what} {expires} on {}: {remedy}", expiry.date())
+    format!("its {subject} {expires} on {}: {remedy}", expiry.date())
 }

@@ -14,7 +14,7 @@ use model::{
     HostId, JobName, ServiceName, Timestamp,
     fleet::Fleet,
     host::Sighting,
-    planner::{Hold, Sightings, TimedHold, jobs::JobOutlook},
+    planner::{Hold, Sightings, TimedHold, jobs::JobForecast},
     time::WallTime,
 };
 use tls::Expiry;
@@ -22,8 +22,8 @@ use tokio::sync::Notify;
 
 pub(crate) use self::host_drift::{HostProfile, HostProfiles, LEVEL_NOTICE};
 
-/// A host's status report for each of its services. The values are in `Arc`s because a `BTreeMap` allocates room for
-/// eleven even if it has one.
+/// A host's status report for each of its services. The values are in `Arc`s to save memory, because a `BTreeMap`
+/// allocates room for eleven values even if it holds only one.
 pub(crate) type ServiceReports = BTreeMap<ServiceName, Arc<Sighting>>;
 
 /// The leader's in-memory state; empty while this agent is not the leader. Clones share it.
@@ -37,7 +37,7 @@ pub(crate) struct Leadership {
 pub(crate) struct LeaderState {
     pub(crate) sightings: Sightings,
     pub(crate) holds: Vec<(Hold, Option<Duration>)>,
-    pub(crate) jobs: BTreeMap<(ServiceName, JobName), JobOutlook>,
+    pub(crate) jobs: BTreeMap<(ServiceName, JobName), JobForecast>,
     reports: BTreeMap<HostId, (Timestamp, ServiceReports)>,
     channel_errors: BTreeMap<ServiceName, String>,
     pub(crate) channel_contents: BTreeMap<ServiceName, ChannelContent>,
@@ -49,11 +49,11 @@ pub(crate) struct LeaderState {
 /// The details of a channel's content that the fleet does not record.
 #[derive(Clone)]
 pub(crate) struct ChannelContent {
-    /// The content's fingerprint.
-    pub(crate) mark: String,
+    pub(crate) fingerprint: String,
     pub(crate) pointer: Option<channel::Pointer>,
-    /// The reason why the last lookup found no release. The fleet records only the first, such as a running download.
-    pub(crate) unfit: Option<String>,
+    /// Why the latest attempt to resolve the pointer found no release. The replicated state records only the first
+    /// reason, such as a download in progress, which may be outdated.
+    pub(crate) lookup_error: Option<String>,
 }
 
 impl LeaderState {
@@ -73,10 +73,10 @@ impl LeaderState {
 }
 
 /// A snapshot of the leader's unreplicated state.
-pub(crate) struct View {
+pub(crate) struct LeaderView {
     /// The reasons why rollouts are waiting.
     pub(crate) holds: Vec<TimedHold>,
-    pub(crate) jobs: BTreeMap<(ServiceName, JobName), JobOutlook>,
+    pub(crate) jobs: BTreeMap<(ServiceName, JobName), JobForecast>,
     /// The age and content of each host's last status report.
     pub(crate) hosts: BTreeMap<HostId, (Duration, ServiceReports)>,
     /// The silent hosts, and how long each has been silent.
@@ -110,8 +110,9 @@ impl Leadership {
         let now = clock::now();
         let mut inner = self.lock();
         let Some(leadership) = inner.as_mut() else { return false };
-        let was_silent = !leadership.sightings.heard(host) || leadership.sightings.is_silent(host, now);
-        leadership.sightings.hear(host, now);
+        let was_silent =
+            !leadership.sightings.has_reported(host) || leadership.sightings.is_silent(host, now);
+        leadership.sightings.record_report(host, now);
         if let Some(ahead_ms) = profile.ahead_ms {
             let wall = WallTime(clock::wall().0.saturating_add_signed(ahead_ms));
             leadership.sightings.record_clock(host, wall, now);
@@ -140,7 +141,8 @@ impl Leadership {
     }
 
     pub(crate) fn reported_within(&self, limit: Duration) -> BTreeSet<HostId> {
-        let (now, inner) = (clock::now(), self.lock());
+        let now = clock::now();
+        let inner = self.lock();
         let reports = inner.iter().flat_map(|leadership| &leadership.reports);
         reports.filter(|(_, (at, _))| now.since(*at) < limit).map(|(host, _)| host.clone()).collect()
     }
@@ -150,7 +152,7 @@ impl Leadership {
     }
 
     /// Returns `None` if this agent is not the leader.
-    pub(crate) fn view(&self) -> Option<View> {
+    pub(crate) fn view(&self) -> Option<LeaderView> {
         let now = clock::now();
         let mut inner = self.lock();
         let LeaderState {
@@ -163,12 +165,13 @@ impl Leadership {
             profiles,
             expired,
         } = inner.as_mut()?;
-        let holds = sightings.time(holds, now);
+        let holds = sightings.time_holds(holds, now);
         let hosts =
             reports.iter().map(|(host, (at, reports))| (host.clone(), (now.since(*at), reports.clone())));
-        let (silent, channel_errors, profiles) =
-            (sightings.silences(now), channel_errors.clone(), profiles.clone());
-        Some(View {
+        let silent = sightings.silences(now);
+        let channel_errors = channel_errors.clone();
+        let profiles = profiles.clone();
+        Some(LeaderView {
             holds,
             jobs: jobs.clone(),
             hosts: hosts.collect(),
@@ -180,8 +183,9 @@ impl Leadership {
         })
     }
 
-    /// Notes that a host has called with an expired certificate. A new leader would otherwise see only its silence.
-    pub(crate) fn note_expired(&self, host: HostId, expiry: Expiry) {
+    /// Records that a host has called with an expired certificate. Its reports are refused, so a new leader would
+    /// otherwise see the host as unreachable without knowing why.
+    pub(crate) fn record_expired(&self, host: HostId, expiry: Expiry) {
         if let Some(state) = self.lock().as_mut() {
             state.expired.insert(host, expiry);
         }

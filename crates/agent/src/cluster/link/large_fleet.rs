@@ -35,9 +35,11 @@ impl Link {
         self.relays().first().copied()
     }
 
-    /// Drops a relay that did not answer. If it is the followed member and is still up, its next message restores it.
+    /// Drops a relay that did not answer. If this host still receives its assignment stream from that member, the next
+    /// message on the stream makes it the relay again.
     pub(crate) fn drop_relay(&self, address: SocketAddr) {
-        let (leader, mut relays) = (self.leader(), self.relays());
+        let leader = self.leader();
+        let mut relays = self.relays();
         if relays.contains(&address) {
             relays.retain(|relay| *relay != address && Some(*relay) != leader);
         }
@@ -58,14 +60,15 @@ impl Link {
 
     /// The addresses to try in one round: standby relays, other members, the leader, then a few non-members. With a
     /// pause after each call, a round over all hosts would take minutes to return to the members.
-    pub(crate) fn round(&self, all: Vec<SocketAddr>) -> Vec<SocketAddr> {
+    pub(crate) fn round_addresses(&self, all: Vec<SocketAddr>) -> Vec<SocketAddr> {
         if !self.is_large_fleet_follower() {
             return all;
         }
         let members = self.peers().members();
         let (mut round, mut others): (Vec<_>, Vec<_>) =
             all.into_iter().partition(|address| members.contains(address));
-        let (leader, relays) = (self.leader(), self.relays().clone());
+        let leader = self.leader();
+        let relays = self.relays().clone();
         round.sort_by_key(|member| (Some(*member) == leader, !relays.contains(member)));
         others.shuffle(&mut rand::rng());
         round.extend(others.into_iter().take(NON_MEMBERS_PER_ROUND));

@@ -40,7 +40,7 @@ impl LeaderHealth for Link {
             // A newer leader may send a state that this agent cannot parse.
             Ok(response) => Ok(serde_json::from_slice(&response.standing)
                 .ok()
-                .map(|standing| (standing, Duration::from_millis(response.age_ms)))),
+                .map(|target_health| (target_health, Duration::from_millis(response.age_ms)))),
             Err(status) if status.code() == Code::ResourceExhausted => {
                 let attempted = format!("ask the leader for the target health of {}", target.host);
                 Err(Fault::new(FaultKind::Throttled, attempted, status.message()))
@@ -59,7 +59,7 @@ impl LeaderHealth for Link {
 
 impl Link {
     /// The agent addresses in the leader's inventory, or `None` if no leader can answer.
-    pub(crate) async fn listed(&self) -> Option<BTreeSet<SocketAddr>> {
+    pub(crate) async fn inventory_addresses(&self) -> Option<BTreeSet<SocketAddr>> {
         let request =
             ListedRequest { version: VERSION, cluster: self.cluster().to_string(), may_relay: true };
         let response = self.ask_leader(|mut leader| {
@@ -72,7 +72,8 @@ impl Link {
 
     /// Sends a query to the leader's tracker of releases. Query and answer are JSON.
     pub(crate) async fn track(&self, query: &[u8]) -> Result<Vec<u8>, Status> {
-        let (cluster, host) = (self.cluster().to_string(), self.host().to_string());
+        let cluster = self.cluster().to_string();
+        let host = self.host().to_string();
         let request =
             TrackRequest { version: VERSION, cluster, host, query: query.to_vec(), may_relay: true };
         let ask = |mut leader: AgentClient<Channel>| {
@@ -110,7 +111,7 @@ impl Link {
         let leader = self.relay().or_else(|| self.leader());
         let leader = leader.ok_or_else(|| Status::unavailable("no leader is known"))?;
         let response = match self.ask_at(leader, ask).await {
-            Err((_, Some(named))) if named != leader => self.ask_at(named, ask).await,
+            Err((_, Some(hint))) if hint != leader => self.ask_at(hint, ask).await,
             response => response,
         };
         response.map_err(|(status, _)| status)
@@ -125,10 +126,10 @@ impl Link {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let answer = super::within(QUERY_TIMEOUT, ask(self.client(address))).await;
-        answer.map(Response::into_inner).map_err(|status| {
-            let named = self.redirect(address, &status).leader;
-            (status, named)
+        let response = super::with_timeout(QUERY_TIMEOUT, ask(self.client(address))).await;
+        response.map(Response::into_inner).map_err(|status| {
+            let hint = self.redirect(address, &status).leader;
+            (status, hint)
         })
     }
 }

@@ -1,6 +1,9 @@
 //! The agent's client for the replicated fleet state. It routes proposals, status reports and queries to the leader.
 //!
-//! A command gets its sequence number once, and a duplicate gets the first reply, so retrying is always safe.
+//! A command keeps its sequence number across retries, and the fleet answers a duplicate with the original reply, so
+//! retrying is always safe.
+//!
+//! A host that is not a Raft member streams its assignment from one that is, called the *followed member* here.
 
 use std::{
     error::Error as _,
@@ -16,7 +19,7 @@ use crate::{
     cluster::{
         connections::Connections,
         leadership::Leadership,
-        lost_answers::may_be_taken,
+        lost_answers::may_be_accepted,
         peers::Peers,
         successor::{MEMBERS_KEY, Successor, SuccessorHandler},
     },
@@ -60,10 +63,10 @@ pub(crate) enum LinkError {
 #[derive(Clone)]
 pub(crate) struct LinkDeps {
     /// This agent's advertised address.
-    pub(crate) me: SocketAddr,
+    pub(crate) own_address: SocketAddr,
     pub(crate) peers: Peers,
     pub(crate) connections: Connections,
-    /// Notifies the forming driver when this cluster has been replaced.
+    /// Notifies the task that forms and joins clusters when another cluster has replaced this one.
     pub(crate) on_successor: SuccessorHandler,
     pub(crate) leadership: Leadership,
 }
@@ -89,9 +92,10 @@ struct Inner {
     is_large: AtomicBool,
     /// The member hosts as last reported by the followed member, and when.
     reported_members: Mutex<Option<(Instant, Vec<String>)>>,
-    /// The hosts that get the next free slots, while this agent is the leader.
+    /// The hosts that get the next free rollout slots, while this agent is the leader.
     successors: Mutex<model::planner::Successors>,
-    /// Held from a ban's check to its commit: two bans that pass separately could together cost the majority.
+    /// Held from the check of a ban until its commit. Otherwise two bans could each pass the check, and together leave
+    /// the cluster without a majority of voters.
     ban_lock: tokio::sync::Mutex<()>,
     /// Locked for writing while this node must commit nothing.
     proposal_lock: Arc<tokio::sync::RwLock<()>>,
@@ -134,10 +138,11 @@ impl Link {
         &self.inner.host
     }
 
-    /// Whether an assignment for the state directory with this id belongs to this host.
-    pub(crate) fn is_mine(&self, state: Option<&str>) -> bool {
+    /// Whether `state`, the state directory id in an assignment, is this host's. It differs if another machine has
+    /// taken over the host's name.
+    pub(crate) fn is_own_state(&self, state: Option<&str>) -> bool {
         let node = self.inner.node.status().borrow().node.clone();
-        state.is_none_or(|state| node_id(&self.inner.host, state).is_ok_and(|theirs| theirs == node))
+        state.is_none_or(|state| node_id(&self.inner.host, state).is_ok_and(|other| other == node))
     }
 
     pub(crate) fn cluster(&self) -> &ClusterId {
@@ -149,7 +154,7 @@ impl Link {
     }
 
     /// The members' addresses, according to the local Raft node.
-    pub(crate) fn group(&self) -> Vec<SocketAddr> {
+    pub(crate) fn member_addresses(&self) -> Vec<SocketAddr> {
         self.inner.node.status().borrow().members().into_values().collect()
     }
 
@@ -193,7 +198,7 @@ impl Link {
 
     /// A client for the agent at `address`.
     pub(crate) fn client(&self, address: SocketAddr) -> AgentClient<Channel> {
-        AgentClient::new(self.connections().to(address))
+        AgentClient::new(self.connections().get(address))
             .max_encoding_message_size(api::MESSAGE_LIMIT_BYTES)
             .max_decoding_message_size(api::MESSAGE_LIMIT_BYTES)
     }
@@ -203,13 +208,13 @@ impl Link {
     }
 
     /// This agent's advertised address.
-    pub(crate) fn me(&self) -> SocketAddr {
-        self.inner.deps.me
+    pub(crate) fn own_address(&self) -> SocketAddr {
+        self.inner.deps.own_address
     }
 
     /// Whether this node is an active Raft member, so that its replica is current.
     pub(crate) fn is_member(&self) -> bool {
-        self.inner.node.takes_part()
+        self.inner.node.is_active_member()
     }
 
     /// Whether this node has a replica, possibly stale: it is a member according to the last membership it saw.
@@ -221,29 +226,33 @@ impl Link {
 
     /// Handles a failed call to `address` and returns where to try next.
     pub(crate) fn redirect(&self, address: SocketAddr, status: &Status) -> Redirect {
-        self.learn(status);
+        self.apply_peer_hints(status);
         if status.source().is_some() {
             self.drop_relay(address);
         }
-        let named = status.metadata().get(LEADER_KEY).and_then(|value| value.to_str().ok()?.parse().ok());
-        let leader = named.filter(|_| status.code() == Code::FailedPrecondition);
-        Redirect { leader, why: format!("{address}: {}", status.message()), taken: may_be_taken(status) }
+        let hint = status.metadata().get(LEADER_KEY).and_then(|value| value.to_str().ok()?.parse().ok());
+        let leader = hint.filter(|_| status.code() == Code::FailedPrecondition);
+        Redirect {
+            leader,
+            why: format!("{address}: {}", status.message()),
+            maybe_accepted: may_be_accepted(status),
+        }
     }
 
     /// Adds the members that a non-member names in its refusal to the known peers.
     ///
-    /// If the refusal names a cluster that replaced this one, asks the forming driver to switch to it.
-    pub(crate) fn learn(&self, refusal: &Status) {
-        if let Some(successor) = Successor::of(refusal) {
+    /// If the refusal names a cluster that replaced this one, calls `on_successor` so that the agent switches to it.
+    pub(crate) fn apply_peer_hints(&self, refusal: &Status) {
+        if let Some(successor) = Successor::from_status(refusal) {
             (self.inner.deps.on_successor)(successor);
         }
-        let named = refusal.metadata().get(MEMBERS_KEY).and_then(|value| value.to_str().ok());
-        let addresses = named.into_iter().flat_map(|named| named.split(','));
-        self.inner.deps.peers.named(addresses.filter_map(|address| address.parse().ok()));
+        let hint = refusal.metadata().get(MEMBERS_KEY).and_then(|value| value.to_str().ok());
+        let addresses = hint.into_iter().flat_map(|hint| hint.split(','));
+        self.inner.deps.peers.add_referred(addresses.filter_map(|address| address.parse().ok()));
     }
 
     /// Whether this node considers itself the leader.
-    pub(crate) fn leads(&self) -> bool {
+    pub(crate) fn is_leader(&self) -> bool {
         self.inner.node.status().borrow().role == Role::Leader
     }
 
@@ -260,7 +269,7 @@ impl Link {
 }
 
 /// Runs a call to another agent with a timeout.
-pub(crate) async fn within<T>(
+pub(crate) async fn with_timeout<T>(
     limit: Duration,
     call: impl Future<Output = Result<T, Status>>,
 ) -> Result<T, Status> {
@@ -275,13 +284,13 @@ pub(crate) struct Redirect {
     /// The reason the attempt failed.
     pub(crate) why: String,
     /// The proposal may have been accepted, with only the answer lost.
-    pub(crate) taken: bool,
+    pub(crate) maybe_accepted: bool,
 }
 
 impl Redirect {
     /// A redirect for a proposal that was certainly not accepted.
     pub(crate) fn new(leader: Option<SocketAddr>, why: impl Into<String>) -> Self {
-        Self { leader, why: why.into(), taken: false }
+        Self { leader, why: why.into(), maybe_accepted: false }
     }
 }
 

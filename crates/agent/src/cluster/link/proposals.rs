@@ -10,7 +10,7 @@ use std::{
 use api::v1::{ProposeRequest, Warrant};
 use model::{
     HostId, Revision, ServiceName,
-    fleet::{Act, Caller, Command, Refusal, Reply, Report},
+    fleet::{Caller, Command, Mutation, Refusal, Reply, Report},
     host::Answer,
     planner::Successors,
 };
@@ -25,24 +25,29 @@ use host::{clock, driver::Reporter};
 
 /// Pause between rounds of attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// Timeout of a call to an agent that may not be the leader. Well below the time for which a grant stays fresh.
+/// Timeout of a call to an agent that may not be the leader. It is short, so that a grant does not become stale while
+/// this host searches for the leader.
 const SEARCH_TIMEOUT: Duration = Duration::from_millis(800);
 
 impl Link {
-    /// Gives `act` a sequence number. The command can then be submitted any number of times.
-    pub(crate) fn command(&self, act: Act) -> Command {
-        // The agent that was called has already set the caller of a client's request. Any other act is this agent's
-        // own.
-        let act = act.with_default_caller(|| Caller::agent(&self.inner.host));
+    /// Gives `mutation` a sequence number. The command can then be submitted any number of times.
+    pub(crate) fn command(&self, mutation: Mutation) -> Command {
+        // For a client's request, the receiving agent has already set the caller. Any other mutation comes from this
+        // agent.
+        let mutation = mutation.with_default_caller(|| Caller::agent(&self.inner.host));
         let sequence = self.inner.sequence.fetch_add(1, Ordering::Relaxed);
-        Command { proposer: self.inner.proposer.clone(), sequence, at: clock::wall(), act }
+        Command { proposer: self.inner.proposer.clone(), sequence, at: clock::wall(), mutation }
     }
 
-    /// Creates a command for `act` and submits it.
+    /// Creates a command for `mutation` and submits it.
     ///
     /// After [`LinkError::AnswerLost`], the command may still be committed.
-    pub(crate) async fn propose(&self, act: Act, within: Duration) -> Result<(Revision, Reply), LinkError> {
-        let command = self.command(act);
+    pub(crate) async fn propose(
+        &self,
+        mutation: Mutation,
+        within: Duration,
+    ) -> Result<(Revision, Reply), LinkError> {
+        let command = self.command(mutation);
         self.submit(&command, within).await
     }
 
@@ -54,64 +59,68 @@ impl Link {
         command: &Command,
         within: Duration,
     ) -> Result<(Revision, Reply), LinkError> {
-        self.submit_for(command, None, within).await
+        self.submit_with_warrant(command, None, within).await
     }
 
     /// Like [`Self::submit`], with the warrant of the signed call that the command executes.
     ///
     /// After [`LinkError::AnswerLost`], the command may still be committed.
-    pub(crate) async fn submit_for(
+    pub(crate) async fn submit_with_warrant(
         &self,
         command: &Command,
         warrant: Option<&Warrant>,
         within: Duration,
     ) -> Result<(Revision, Reply), LinkError> {
         let deadline = Instant::now() + within;
-        let (mut hint, mut last_hint) = (None, None);
-        let (mut last, mut taken) = ("no agent was tried".to_owned(), false);
+        let mut hint = None;
+        let mut last_hint = None;
+        let mut last = "no agent was tried".to_owned();
+        let mut maybe_accepted = false;
         loop {
-            let left = deadline.saturating_duration_since(Instant::now());
-            if left.is_zero() {
-                return Err(if taken {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            if remaining.is_zero() {
+                return Err(if maybe_accepted {
                     LinkError::AnswerLost { last }
                 } else {
                     LinkError::NoLeader { within, last }
                 });
             }
-            let before = self.leader();
-            let redirect = match self.offer(command, warrant, hint.take(), left.min(CALL_TIMEOUT)).await {
-                // An earlier leader with different roles in its configuration may have accepted the command.
-                Ok((_, Reply::Refused(Refusal::NotAllowed(last)))) if taken => {
-                    return Err(LinkError::AnswerLost { last });
-                }
-                Ok(done) => return Ok(done),
-                Err(redirect) => redirect,
-            };
-            taken |= redirect.taken;
+            let previous_leader = self.leader();
+            let redirect =
+                match self.submit_once(command, warrant, hint.take(), remaining.min(CALL_TIMEOUT)).await {
+                    // This refusal is not conclusive after a lost answer: an earlier leader, configured with different
+                    // roles, may already have accepted the command.
+                    Ok((_, Reply::Refused(Refusal::NotAllowed(last)))) if maybe_accepted => {
+                        return Err(LinkError::AnswerLost { last });
+                    }
+                    Ok(result) => return Ok(result),
+                    Err(redirect) => redirect,
+                };
+            maybe_accepted |= redirect.maybe_accepted;
             last = redirect.why;
-            match redirect.leader.filter(|leader| *leader != self.inner.deps.me) {
+            match redirect.leader.filter(|leader| *leader != self.inner.deps.own_address) {
                 Some(leader) => {
                     if last_hint == Some(leader) {
                         // The redirects form a loop, so an election is in progress.
-                        self.pause(before, left).await;
+                        self.pause(previous_leader, remaining).await;
                     }
                     (hint, last_hint) = (Some(leader), Some(leader));
                 }
                 None => {
-                    self.pause(before, left).await;
+                    self.pause(previous_leader, remaining).await;
                     self.back_off_if_report(command).await;
                 }
             }
         }
     }
 
-    /// Pauses before the next round. On a member, the pause ends as soon as a leader other than `before` is known.
-    async fn pause(&self, before: Option<SocketAddr>, left: Duration) {
+    /// Pauses before the next round. On a member, the pause ends as soon as a new leader is known.
+    async fn pause(&self, previous_leader: Option<SocketAddr>, remaining: Duration) {
         let mut status = self.inner.node.status();
         let elected = async {
-            let new_leader = status.wait_for(|now| {
-                let leader = now.leader.as_ref().and_then(|leader| now.address(leader));
-                leader.is_some() && leader != before
+            let new_leader = status.wait_for(|status| {
+                let leader = status.leader.as_ref().and_then(|leader| status.address(leader));
+                leader.is_some() && leader != previous_leader
             });
             if new_leader.await.is_err() {
                 // A stopped node never learns of a new leader.
@@ -119,57 +128,64 @@ impl Link {
             }
         };
         tokio::select! {
-            () = sleep(RETRY_PAUSE.min(left)) => (),
+            () = sleep(RETRY_PAUSE.min(remaining)) => (),
             () = elected, if self.is_member() => (),
         }
     }
 
     /// Backs off only for reports, which all hosts send at once. Commands that a person waits for are not delayed.
     async fn back_off_if_report(&self, command: &Command) {
-        if matches!(command.act, Act::Report { .. }) {
+        if matches!(command.mutation, Mutation::Report { .. }) {
             self.back_off().await;
         }
     }
 
-    /// Makes one attempt. In order of preference: the `named` leader, the relay (reports only), the local node if it is
+    /// Makes one attempt. In order of preference: the leader `hint`, the relay (reports only), the local node if it is
     /// a member, any other agent.
-    async fn offer(
+    async fn submit_once(
         &self,
         command: &Command,
         warrant: Option<&Warrant>,
-        named: Option<SocketAddr>,
+        hint: Option<SocketAddr>,
         within: Duration,
     ) -> Result<(Revision, Reply), Redirect> {
-        let relay = self.relay().filter(|_| matches!(command.act, Act::Report { .. }));
-        if let Some(address) = named.or(relay) {
-            return self.offer_to(address, command, warrant, within).await;
+        let relay = self.relay().filter(|_| matches!(command.mutation, Mutation::Report { .. }));
+        if let Some(address) = hint.or(relay) {
+            return self.submit_to(address, command, warrant, within).await;
         }
-        let mut last = Redirect::new(None, "no other agent is known");
+        let mut last_error = Redirect::new(None, "no other agent is known");
         if self.is_member() {
             match self.propose_locally(command, within).await {
                 // The cluster may have dropped this node, so try other agents too.
-                Err(redirect) if redirect.leader.is_none() => last = redirect,
-                answer => return answer,
+                Err(redirect) if redirect.leader.is_none() => last_error = redirect,
+                response => return response,
             }
         }
         let deadline = Instant::now() + within;
-        let known = self.leader().filter(|leader| *leader != self.inner.deps.me);
+        let known_leader = self.leader().filter(|leader| *leader != self.inner.deps.own_address);
         let others = self.trusted_peers().into_iter();
-        let others = others.filter(|address| *address != self.inner.deps.me && Some(*address) != known);
-        for address in known.into_iter().chain(others) {
-            let left = deadline.saturating_duration_since(Instant::now());
-            match self.offer_to(address, command, warrant, left.min(SEARCH_TIMEOUT)).await {
-                Err(redirect) if redirect.leader.is_none() && !left.is_zero() => {
-                    last = Redirect { taken: last.taken || redirect.taken, ..redirect };
+        let others = others
+            .filter(|address| *address != self.inner.deps.own_address && Some(*address) != known_leader);
+        for address in known_leader.into_iter().chain(others) {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            match self.submit_to(address, command, warrant, remaining.min(SEARCH_TIMEOUT)).await {
+                Err(redirect) if redirect.leader.is_none() && !remaining.is_zero() => {
+                    last_error = Redirect {
+                        maybe_accepted: last_error.maybe_accepted || redirect.maybe_accepted,
+                        ..redirect
+                    };
                     self.back_off_if_report(command).await;
                 }
                 Err(redirect) => {
-                    return Err(Redirect { taken: last.taken || redirect.taken, ..redirect });
+                    return Err(Redirect {
+                        maybe_accepted: last_error.maybe_accepted || redirect.maybe_accepted,
+                        ..redirect
+                    });
                 }
-                done => return done,
+                result => return result,
             }
         }
-        Err(last)
+        Err(last_error)
     }
 
     pub(crate) fn voter_hosts(&self) -> BTreeSet<HostId> {
@@ -183,7 +199,8 @@ impl Link {
             .collect()
     }
 
-    /// Sets the hosts that get the slots freed by commands proposed through this node.
+    /// Sets the hosts that are next in line for a rollout slot. They are attached to the commands that this node
+    /// proposes, so that a command that frees a slot also grants it to the next host.
     pub(crate) fn set_successors(&self, successors: Successors) {
         *self.inner.successors.lock().unwrap_or_else(PoisonError::into_inner) = successors;
     }
@@ -205,12 +222,12 @@ impl Link {
             return Err(Redirect::new(None, "this agent is checking whether its cluster was replaced"));
         }
         let mut _ban_guard = None;
-        if let Act::Ban { ban, .. } = &command.act {
+        if let Mutation::Ban { ban, .. } = &command.mutation {
             _ban_guard = Some(self.inner.ban_lock.lock().await);
             let fleet = self.inner.node.state().borrow().clone();
             if !self.inner.deps.leadership.is_leader() {
                 return Err(Redirect::new(
-                    self.leader().filter(|leader| *leader != self.me()),
+                    self.leader().filter(|leader| *leader != self.own_address()),
                     "this agent is not the leader",
                 ));
             }
@@ -219,18 +236,18 @@ impl Link {
             }
         }
         let mut command = command.clone();
-        self.inner.successors.lock().unwrap_or_else(PoisonError::into_inner).add_to(&mut command.act);
+        self.inner.successors.lock().unwrap_or_else(PoisonError::into_inner).add_to(&mut command.mutation);
         self.inner.node.propose(command, within).await.map_err(|error| {
             let leader = match &error {
                 ProposeError::NotLeader { leader } => leader.as_ref().map(|(_, address)| *address),
                 _ => None,
             };
-            let taken = error.may_still_commit();
-            Redirect { leader, why: error.to_string(), taken }
+            let maybe_accepted = error.may_still_commit();
+            Redirect { leader, why: error.to_string(), maybe_accepted }
         })
     }
 
-    async fn offer_to(
+    async fn submit_to(
         &self,
         address: SocketAddr,
         command: &Command,
@@ -245,20 +262,20 @@ impl Link {
             warrant: warrant.cloned(),
             may_relay: self.relay() == Some(address),
         };
-        let answer = super::within(within, self.client(address).propose(request)).await;
-        let answer = answer.map_err(|status| self.redirect(address, &status))?.into_inner();
+        let response = super::with_timeout(within, self.client(address).propose(request)).await;
+        let response = response.map_err(|status| self.redirect(address, &status))?.into_inner();
         // The command is committed even if the reply cannot be parsed: a newer agent may send unknown variants.
-        let reply = serde_json::from_slice(&answer.reply)
-            .map_err(|why| Redirect { taken: true, ..unreadable(why) })?;
-        Ok((Revision(answer.revision), reply))
+        let reply = serde_json::from_slice(&response.reply)
+            .map_err(|why| Redirect { maybe_accepted: true, ..unreadable(why) })?;
+        Ok((Revision(response.revision), reply))
     }
 }
 
 #[ports::async_trait]
 impl Reporter for Link {
     async fn report(&self, service: ServiceName, report: Report) -> Answer {
-        // Create the command once, so that a retry gets the first reply.
-        let command = self.command(Act::Report { host: self.host().clone(), service, report });
+        // Create the command once, so that retries keep its sequence number and get the original reply.
+        let command = self.command(Mutation::Report { host: self.host().clone(), service, report });
         loop {
             match self.submit(&command, Duration::from_secs(5)).await {
                 Ok((_, Reply::Refused(refusal))) => return Answer::Refused(refusal.to_string()),

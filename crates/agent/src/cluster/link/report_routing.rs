@@ -5,13 +5,14 @@ use std::{net::SocketAddr, sync::PoisonError, time::Duration};
 use api::v1::SightRequest;
 use tonic::Code;
 
-use super::{CALL_TIMEOUT, Link, Redirect, VERSION, within};
+use super::{CALL_TIMEOUT, Link, Redirect, VERSION, with_timeout};
 use crate::cluster::leadership::HostProfile;
 
 /// Timeout of a call to the relay. A relay answers without waiting for the leader, and there must be time to reach
 /// another one before the host counts as silent.
 const RELAY_TIMEOUT: Duration = Duration::from_secs(2);
-/// Timeout of a call to each standby relay. It is shorter because two voters may fail together.
+/// Timeout of a call to each standby relay. Shorter than `RELAY_TIMEOUT`, to leave time for a third relay if two voters
+/// have failed together.
 const STANDBY_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Link {
@@ -19,7 +20,8 @@ impl Link {
     ///
     /// Fails if no leader was reached.
     pub(crate) async fn send_status(&self, reports: &[u8], profile: &HostProfile) -> Result<(), Redirect> {
-        let (mut tried, relays) = (None, self.relays().len());
+        let mut tried = None;
+        let relays = self.relays().len();
         for _ in 0..relays {
             // A relay that does not answer is dropped. One that refuses is kept, and the leader is tried instead.
             let Some(relay) = self.relay().filter(|relay| Some(*relay) != tried) else { break };
@@ -28,28 +30,31 @@ impl Link {
                 return Ok(());
             }
         }
-        let known = self.leader();
-        let others = self.round(self.trusted_peers()).into_iter().filter(|address| Some(*address) != known);
+        let known_leader = self.leader();
+        let others = self
+            .round_addresses(self.trusted_peers())
+            .into_iter()
+            .filter(|address| Some(*address) != known_leader);
         let others: Vec<SocketAddr> = if self.is_member() { Vec::new() } else { others.collect() };
-        let mut last = Redirect::new(None, "no leader is known");
-        for address in known.into_iter().chain(others).filter(|address| Some(*address) != tried) {
-            let answer = match self.send_status_to(address, reports, profile, CALL_TIMEOUT).await {
+        let mut last_error = Redirect::new(None, "no leader is known");
+        for address in known_leader.into_iter().chain(others).filter(|address| Some(*address) != tried) {
+            let response = match self.send_status_to(address, reports, profile, CALL_TIMEOUT).await {
                 // An agent that is not the leader redirects to it.
                 Err(Redirect { leader: Some(leader), .. }) if leader != address => {
                     self.send_status_to(leader, reports, profile, CALL_TIMEOUT).await
                 }
-                answer => answer,
+                response => response,
             };
-            match answer {
+            match response {
                 Ok(()) => return Ok(()),
-                Err(redirect) => last = redirect,
+                Err(redirect) => last_error = redirect,
             }
             self.back_off().await;
             if self.relay().is_some_and(|relay| Some(relay) != tried) {
                 break;
             }
         }
-        Err(last)
+        Err(last_error)
     }
 
     async fn send_status_to(
@@ -93,14 +98,14 @@ impl Link {
                 })
                 .collect(),
         };
-        let answer = within(limit, self.client(address).sight(request)).await;
-        let answer = answer.inspect_err(|status| {
+        let response = with_timeout(limit, self.client(address).sight(request)).await;
+        let response = response.inspect_err(|status| {
             if status.code() == Code::DeadlineExceeded {
                 self.drop_relay(address);
             }
         });
-        let answer = answer.map_err(|status| self.redirect(address, &status))?.into_inner();
-        let leader = answer.leader.map_or(Some(address), |named| named.parse().ok());
+        let response = response.map_err(|status| self.redirect(address, &status))?.into_inner();
+        let leader = response.leader.map_or(Some(address), |text| text.parse().ok());
         *self.inner.leader.lock().unwrap_or_else(PoisonError::into_inner) = leader;
         Ok(())
     }

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use model::fleet::{Act, Report};
+use model::fleet::{Mutation, Report};
 use tokio::time::timeout;
 
 use super::*;
@@ -14,12 +14,12 @@ async fn halt_after_append_returns_answer_lost() {
     let (link, offline) = two_nodes(dir.path()).await;
     let before = link.node().status().borrow().last_log;
     offline.store(true, Ordering::Release);
-    let command = link.command(Act::RaiseLevel { level: 1 });
+    let command = link.command(Mutation::RaiseLevel { level: 1 });
     let proposer = link.clone();
     let proposal = command.clone();
     let proposal = tokio::spawn(async move { proposer.submit(&proposal, Duration::from_secs(4)).await });
     let mut status = link.node().status();
-    let appended = timeout(TEST_TIMEOUT, status.wait_for(|now| now.last_log > before)).await;
+    let appended = timeout(TEST_TIMEOUT, status.wait_for(|status| status.last_log > before)).await;
     drop(appended.expect("the proposal was not appended").unwrap());
     link.node().halt().await;
     let lost = proposal.await.unwrap().unwrap_err();
@@ -34,12 +34,12 @@ async fn a_follower_in_a_large_fleet_backs_off_without_a_leader() {
     let (link, _offline) = two_nodes(dir.path()).await;
     link.node().halt().await;
     let mut status = link.node().status();
-    drop(timeout(TEST_TIMEOUT, status.wait_for(|now| now.role == raft::Role::Stopped)).await.unwrap());
+    drop(timeout(TEST_TIMEOUT, status.wait_for(|status| status.role == raft::Role::Stopped)).await.unwrap());
     // A stopped node accepts no calls from agents.
-    link.peers().are([link.me()].into());
-    let report = Report::Runs { release: None };
+    link.peers().set_members([link.own_address()].into());
+    let report = Report::CurrentRelease { release: None };
     let report =
-        link.command(Act::Report { host: link.host().clone(), service: "web".parse().unwrap(), report });
+        link.command(Mutation::Report { host: link.host().clone(), service: "web".parse().unwrap(), report });
     link.set_large(true);
     let min_pause = large_fleet::MEAN_BACKOFF.mul_f64(0.4);
     assert!(
@@ -55,9 +55,9 @@ async fn a_follower_in_a_large_fleet_backs_off_without_a_leader() {
     assert!(again.is_err(), "the report was retried without a pause");
 
     let others = (1..=100).map(|number| SocketAddr::from(([127, 0, 1, number], 7100)));
-    let all: Vec<SocketAddr> = [link.me()].into_iter().chain(others).collect();
-    let round = link.round(all.clone());
-    assert_eq!((round[0], round.len()), (link.me(), 3), "a round includes only two non-members");
+    let all: Vec<SocketAddr> = [link.own_address()].into_iter().chain(others).collect();
+    let round = link.round_addresses(all.clone());
+    assert_eq!((round[0], round.len()), (link.own_address(), 3), "a round includes only two non-members");
     link.set_large(false);
-    assert_eq!(link.round(all.clone()), all);
+    assert_eq!(link.round_addresses(all.clone()), all);
 }

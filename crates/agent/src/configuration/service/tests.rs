@@ -8,16 +8,19 @@ fn table(lines: &str) -> Table {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("1.toml"), config::EXAMPLE).unwrap();
     std::fs::write(dir.path().join("2.toml"), format!("[service.api]\ninstances = 3\n{lines}")).unwrap();
-    let Ok(config::Loaded::Whole(settings)) = config::load(dir.path()) else { panic!("invalid: {lines}") };
+    let Ok(config::Loaded::Complete(settings)) = config::load(dir.path()) else { panic!("invalid: {lines}") };
     let (version, _) = crate::configuration::Configuration::new(dir.path(), *settings).on_disk();
     Table::of(&version, &"api".parse().unwrap()).unwrap()
 }
 
-/// The settings that apply to a service that runs with `old`, when the files say `new`.
+/// The settings in effect for a service that started with the TOML lines `old`, after its files changed to `new`.
 fn applied(old: &str, new: &str, is_balancer_reloaded: bool) -> config::Service {
     let old = table(old);
-    old.towards(&table(new), Situation { scope: Scope::Launch, started: &old.keys, is_balancer_reloaded })
-        .settings
+    old.updated_from(
+        &table(new),
+        UpdateContext { scope: Scope::Launch, started_with: &old.keys, is_balancer_reloaded },
+    )
+    .settings
 }
 
 #[test]
@@ -55,8 +58,9 @@ fn port_change_ignores_instances_at_once() {
     let old = table(&old);
     let new = table(&new);
     for (started, at_once) in [(&old.keys, None), (&new.keys, Some(1))] {
-        let restarted = Situation { scope: Scope::Launch, started, is_balancer_reloaded: true };
-        assert_eq!(new.towards(&new, restarted).settings.instances_at_once, at_once);
+        let restarted =
+            UpdateContext { scope: Scope::Launch, started_with: started, is_balancer_reloaded: true };
+        assert_eq!(new.updated_from(&new, restarted).settings.instances_at_once, at_once);
     }
 }
 
@@ -64,8 +68,8 @@ fn port_change_ignores_instances_at_once() {
 fn turning_jobs_off_needs_no_restart() {
     let old = table("");
     let new = table("jobs = false");
-    let situation = Situation { scope: Scope::Launch, started: &old.keys, is_balancer_reloaded: true };
-    let reloaded = old.towards(&new, situation);
+    let context = UpdateContext { scope: Scope::Launch, started_with: &old.keys, is_balancer_reloaded: true };
+    let reloaded = old.updated_from(&new, context);
     assert!(!reloaded.settings.allows_jobs());
     assert!(reloaded.pending(&old.keys, &new).is_empty());
 }

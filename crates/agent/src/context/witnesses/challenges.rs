@@ -1,4 +1,5 @@
-//! Nonces, which tie a witness's call to one attempt of one agent process.
+//! Nonces for reachability checks. A witness (another agent or a CLI client) connects to this host and presents the
+//! nonce, which ties its call to one check by this agent process.
 
 use std::collections::BTreeSet;
 

@@ -1,6 +1,7 @@
 //! Keeps SSH checks below the default `PerSourcePenalties` of OpenSSH 9.8 and later.
 //!
-//! sshd adds 5 s for each connection that does not log in, and blocks the source once it has more than 15 s.
+//! sshd charges a source address a 5 s penalty for each connection that does not log in, and blocks the address once
+//! its accrued penalty exceeds 15 s.
 
 use std::{
     collections::HashMap,
@@ -33,7 +34,7 @@ impl Pacing {
     }
 
     /// Records a connection to a server with this version string.
-    pub(crate) fn connected(&self, host: IpAddr, software: &str) {
+    pub(crate) fn record_connection(&self, host: IpAddr, software: &str) {
         if openssh_version(software).is_some_and(|version| (9, 8) <= version) {
             let now = Instant::now();
             self.with(host, |it| it.penalty_ends = Some(it.penalty_ends.unwrap_or(now).max(now) + PENALTY));
@@ -45,7 +46,7 @@ impl Pacing {
         self.with(host, |it| it.rejections)
     }
 
-    pub(crate) fn rejected(&self, host: IpAddr) {
+    pub(crate) fn record_rejection(&self, host: IpAddr) {
         self.with(host, |it| it.rejections += 1);
     }
 

@@ -8,7 +8,7 @@ use std::{
 use api::refusal;
 use config::LogFormat;
 use model::{
-    fleet::{Act, Caller},
+    fleet::{Caller, Mutation},
     key::KeyId,
 };
 use serde_json::{Value, json};
@@ -26,20 +26,26 @@ pub(crate) struct Subject {
 }
 
 impl Subject {
-    pub(crate) fn write_line(&self, call: &str, act: Option<&Act>, source: Option<&str>, result: &str) {
-        write(&self.line(call, act, source, result));
+    pub(crate) fn write_line(
+        &self,
+        call: &str,
+        mutation: Option<&Mutation>,
+        source: Option<&str>,
+        result: &str,
+    ) {
+        write(&self.line(call, mutation, source, result));
     }
 
-    fn line(&self, call: &str, act: Option<&Act>, source: Option<&str>, result: &str) -> Value {
+    fn line(&self, call: &str, mutation: Option<&Mutation>, source: Option<&str>, result: &str) -> Value {
         json!({
             "audit": call,
             "at_ms": clock::wall().0,
             "name": self.caller.name,
-            "known_by": self.caller.known_by,
+            "known_by": self.caller.auth_method,
             "identity": self.identity,
             "key": self.key,
             "source": source,
-            "act": act,
+            "act": mutation,
             "result": result,
         })
     }
@@ -99,7 +105,7 @@ impl Audit {
     }
 
     /// Writes the line with the call's result.
-    pub(crate) fn finish<T>(&self, act: Option<&Act>, outcome: &Result<T, Status>) {
+    pub(crate) fn finish<T>(&self, mutation: Option<&Mutation>, outcome: &Result<T, Status>) {
         let mut pending = self.lock();
         let result = match outcome {
             Ok(_) if pending.state == State::Announced => return,
@@ -107,7 +113,7 @@ impl Audit {
             Err(status) if refusal::is_result_unknown(status) => format!("unknown: {}", status.message()),
             Err(status) => format!("refused: {}", status.message()),
         };
-        pending.write(act, &result, State::Closed);
+        pending.write(mutation, &result, State::Closed);
     }
 
     fn lock(&self) -> MutexGuard<'_, Pending> {
@@ -116,9 +122,9 @@ impl Audit {
 }
 
 impl Pending {
-    fn write(&mut self, act: Option<&Act>, result: &str, next_state: State) {
+    fn write(&mut self, mutation: Option<&Mutation>, result: &str, next_state: State) {
         if self.state != State::Closed {
-            let mut line = self.subject.line(self.call, act, self.source.as_deref(), result);
+            let mut line = self.subject.line(self.call, mutation, self.source.as_deref(), result);
             if let Some(run) = &self.run {
                 line["run"] = run.clone();
             }

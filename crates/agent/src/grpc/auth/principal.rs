@@ -36,15 +36,15 @@ pub(crate) enum Principal {
 #[derive(Clone)]
 pub(crate) struct RemoteEnd {
     pub(crate) tcp: TcpConnectInfo,
-    pub(crate) presented: Presented,
+    pub(crate) auth: PeerAuth,
     pub(crate) suspendable: Suspendable,
 }
 
 /// The credentials that the remote end presented.
 #[derive(Clone)]
-pub(crate) enum Presented {
+pub(crate) enum PeerAuth {
     /// No credentials, and none are required.
-    Nothing,
+    NotRequired,
     /// A fleet host's address, which is sufficient until the fleet requires TLS.
     Address(Credentials),
     /// Access to the agent's Unix socket. `is_admin` means that the account is root or the agent's user.
@@ -59,11 +59,11 @@ pub(crate) enum Presented {
     Certificate(Arc<ClientCertificate>, Configuration),
 }
 
-impl Presented {
+impl PeerAuth {
     /// The caller's current identity. It is not cached, because a certificate can expire while its connection is open.
     pub(crate) fn principal(&self) -> Principal {
         match self {
-            Self::Nothing => Principal::Anyone,
+            Self::NotRequired => Principal::Anyone,
             Self::Root { is_admin } => Principal::Root { is_admin: *is_admin },
             Self::Address(credentials) if !credentials.is_tls_only() => Principal::Plaintext,
             Self::Address(_) | Self::Insufficient => Principal::Unauthenticated(PLAINTEXT_REFUSED.into()),
@@ -75,24 +75,24 @@ impl Presented {
             Self::AnyAccount(_) | Self::OtherAccount => Principal::Unauthenticated(
                 "access.local_accounts admits only root and the agent's user: use sudo".into(),
             ),
-            Self::Certificate(shown, configuration) => match shown.identity() {
+            Self::Certificate(certificate, configuration) => match certificate.identity() {
                 Ok(identity) => identity.host().map(Principal::Host).unwrap_or_else(|| {
                     Person::admit(
                         &configuration.settings(),
                         &identity,
-                        |ban| shown.has_ban(ban),
+                        |ban| certificate.has_ban(ban),
                         clock::wall(),
                     )
                     .map_or_else(Principal::Unauthenticated, Principal::Person)
                 }),
-                Err(distrust) => Principal::Unauthenticated(distrust.to_string()),
+                Err(error) => Principal::Unauthenticated(error.to_string()),
             },
         }
     }
 
     /// The caller's public key.
     pub(crate) fn key(&self) -> Option<KeyId> {
-        if let Self::Certificate(shown, _) = self { shown.key() } else { None }
+        if let Self::Certificate(certificate, _) = self { certificate.key() } else { None }
     }
 }
 
@@ -126,25 +126,25 @@ impl Principal {
 
     /// Refuses a call that the caller's role does not allow for `service`, or for the cluster itself if there is no
     /// service.
-    pub(crate) fn check_role(&self, needs: Role, service: Option<&str>) -> Result<(), Status> {
-        let denied = |text, next: &str| {
-            api::refusal::status(Code::PermissionDenied, api::Exit::Rejected, text, Some(next))
+    pub(crate) fn check_role(&self, required: Role, service: Option<&str>) -> Result<(), Status> {
+        let denied = |text, hint: &str| {
+            api::refusal::status(Code::PermissionDenied, api::Exit::Rejected, text, Some(hint))
         };
         match self {
             Self::Unauthenticated(why) => Err(unauthenticated(why)),
             Self::Plaintext => Err(unauthenticated(PLAINTEXT_REFUSED)),
-            Self::Person(person) => person.check(needs, service).map_err(|text| {
+            Self::Person(person) => person.check(required, service).map_err(|text| {
                 let scope = if service == Some(api::SYSTEM) { " for \"@system\"" } else { "" };
-                let next = format!(
-                    "on each host, grant the role \"{needs}\"{scope} under `people` in the agent's \
+                let hint = format!(
+                    "on each host, grant the role \"{required}\"{scope} under `people` in the agent's \
                      configuration, and reload the agent. In a fleet from setup, an admin does that with \
-                     `deployinator people add NAME --role {needs}`, which keeps a limit to services unless it has --service or --all-services"
+                     `deployinator people add NAME --role {required}`, which keeps a limit to services unless it has --service or --all-services"
                 );
-                denied(text, &next)
+                denied(text, &hint)
             }),
-            _ if needs <= self.role() => Ok(()),
+            _ if required <= self.role() => Ok(()),
             _ => Err(denied(
-                format!("{self} is known here as viewer, and this needs {needs}"),
+                format!("{self} is known here as viewer, and this needs {required}"),
                 api::AUTHENTICATION_HINT,
             )),
         }
@@ -155,7 +155,7 @@ impl Principal {
     }
 
     /// Refuses a caller that acts on behalf of another host.
-    pub(crate) fn check_is(&self, host: &str) -> Result<(), Status> {
+    pub(crate) fn check_is_host(&self, host: &str) -> Result<(), Status> {
         match self {
             Self::Anyone | Self::Plaintext => Ok(()),
             Self::Host(caller) if caller.as_str() == host => Ok(()),
@@ -205,10 +205,10 @@ pub(crate) fn require_agent(request: Request<()>) -> Result<Request<()>, Status>
 
 /// An interceptor that accepts any authenticated caller, and attaches its [`Principal`] to the request.
 pub(crate) fn require_authenticated(mut request: Request<()>) -> Result<Request<()>, Status> {
-    let Some(RemoteEnd { tcp, presented, .. }) = request.extensions().get::<RemoteEnd>().cloned() else {
+    let Some(RemoteEnd { tcp, auth, .. }) = request.extensions().get::<RemoteEnd>().cloned() else {
         return Err(Status::internal("the call has no connection information"));
     };
-    let principal = presented.principal();
+    let principal = auth.principal();
     if let Principal::Unauthenticated(why) = &principal {
         return Err(unauthenticated(why));
     }
@@ -218,11 +218,11 @@ pub(crate) fn require_authenticated(mut request: Request<()>) -> Result<Request<
 }
 
 fn unauthenticated(why: &str) -> Status {
-    let next = match why.ends_with(roles::UNLISTED) {
+    let hint = match why.ends_with(roles::UNLISTED) {
         true => {
             "ask an admin to add you to `people` on each host. In a fleet from setup: `deployinator people add NAME --role viewer`"
         }
         false => api::AUTHENTICATION_HINT,
     };
-    api::refusal::unauthenticated(format!("this agent cannot authenticate the caller: {why}"), next)
+    api::refusal::unauthenticated(format!("this agent cannot authenticate the caller: {why}"), hint)
 }

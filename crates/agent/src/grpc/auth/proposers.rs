@@ -2,7 +2,7 @@
 
 use model::{
     HostId,
-    fleet::{Act, Command, Evidence},
+    fleet::{Command, Evidence, Mutation},
 };
 use tonic::Status;
 
@@ -17,37 +17,41 @@ pub(crate) fn check_proposer(
     membership: &Membership,
 ) -> Result<(), Status> {
     if matches!(
-        (principal, &command.act),
+        (principal, &command.mutation),
         (
             Principal::Plaintext,
-            Act::Key(_) | Act::Ban { .. } | Act::LiftBan { .. } | Act::RequireTls { required: true, .. }
+            Mutation::Key(_)
+                | Mutation::Ban { .. }
+                | Mutation::LiftBan { .. }
+                | Mutation::RequireTls { required: true, .. }
         )
     ) {
         return Err(Status::permission_denied("this command requires TLS"));
     }
     let Principal::Host(host) = principal else { return Ok(()) };
-    principal
-        .check_is(command.proposer.split_once('/').map_or("an unknown host", |(proposer, _)| proposer))?;
-    match &command.act {
-        Act::Enrol(enrolment) => principal.check_is(enrolment.host.as_str()),
-        Act::Report { host, .. } => principal.check_is(host.as_str()),
-        Act::Ask { .. }
-        | Act::DrainHost { .. }
-        | Act::GiveWay { .. }
-        | Act::RequireTls { .. }
-        | Act::Freeze { .. }
-        | Act::Thaw { .. }
-        | Act::Ban { .. }
-        | Act::LiftBan { .. }
-        | Act::Depart { evidence: Evidence::Removed(_), .. } => Ok(()),
-        Act::Plan { .. }
-        | Act::Job { .. }
-        | Act::ParkHost { .. }
-        | Act::Outbox(_)
-        | Act::Key(_)
-        | Act::Silent { .. }
-        | Act::Depart { .. }
-        | Act::RaiseLevel { .. } => {
+    principal.check_is_host(
+        command.proposer.split_once('/').map_or("an unknown host", |(proposer, _)| proposer),
+    )?;
+    match &command.mutation {
+        Mutation::Enrol(enrolment) => principal.check_is_host(enrolment.host.as_str()),
+        Mutation::Report { host, .. } => principal.check_is_host(host.as_str()),
+        Mutation::Request { .. }
+        | Mutation::DrainHost { .. }
+        | Mutation::MarkReplaced { .. }
+        | Mutation::RequireTls { .. }
+        | Mutation::Freeze { .. }
+        | Mutation::Thaw { .. }
+        | Mutation::Ban { .. }
+        | Mutation::LiftBan { .. }
+        | Mutation::Depart { evidence: Evidence::Removed(_), .. } => Ok(()),
+        Mutation::Plan { .. }
+        | Mutation::Job { .. }
+        | Mutation::ParkHost { .. }
+        | Mutation::Outbox(_)
+        | Mutation::Key(_)
+        | Mutation::MarkSilent { .. }
+        | Mutation::Depart { .. }
+        | Mutation::RaiseLevel { .. } => {
             if membership.link.voter_hosts().contains(host) {
                 return Ok(());
             }
@@ -58,8 +62,8 @@ pub(crate) fn check_proposer(
     }
 }
 
-/// Whether a member proposes to supersede the cluster with a backup. No signature covers a backup, and members are
-/// trusted about recoveries anyway.
-pub(crate) fn is_restore_by_member(act: &Act, host: &HostId, membership: &Membership) -> bool {
-    matches!(act, Act::GiveWay { .. }) && membership.link.member_hosts().contains(host)
+/// Whether a Raft member proposes to replace the cluster with one restored from a backup. This needs no caller
+/// signature: a signature could not cover the backup file, and members are already trusted to run recoveries.
+pub(crate) fn is_restore_by_member(mutation: &Mutation, host: &HostId, membership: &Membership) -> bool {
+    matches!(mutation, Mutation::MarkReplaced { .. }) && membership.link.member_hosts().contains(host)
 }

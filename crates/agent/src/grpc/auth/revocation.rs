@@ -4,26 +4,27 @@ use api::Call;
 use model::ServiceName;
 use tonic::{Request, Status};
 
-use super::principal::{Presented, RemoteEnd};
+use super::principal::{PeerAuth, RemoteEnd};
 
-/// The credentials of a long call. The connection itself closes only if its caller is no longer authenticated at all.
+/// Rechecks the caller's role during a long-running call. Losing a role does not close the connection; only losing
+/// authentication does.
 pub(crate) struct RoleWatch {
     call: Call,
-    presented: Option<Presented>,
+    auth: Option<PeerAuth>,
 }
 
 impl RoleWatch {
     pub(crate) fn new<M>(call: Call, request: &Request<M>) -> Self {
-        Self { call, presented: request.extensions().get::<RemoteEnd>().map(|end| end.presented.clone()) }
+        Self { call, auth: request.extensions().get::<RemoteEnd>().map(|remote| remote.auth.clone()) }
     }
 
-    /// Returns the refusal once a reload has taken the role for `service` away.
+    /// Waits until a configuration reload removes the caller's role for `service`, then returns the error to send.
     pub(crate) async fn revoked(&self, service: &ServiceName) -> Status {
-        if let Some(presented @ Presented::Certificate(_, configuration)) = &self.presented {
+        if let Some(auth @ PeerAuth::Certificate(_, configuration)) = &self.auth {
             let mut reloads = configuration.reloads();
             loop {
                 if let Err(refusal) =
-                    presented.principal().check_role(self.call.rules().role, Some(service.as_str()))
+                    auth.principal().check_role(self.call.rules().role, Some(service.as_str()))
                 {
                     return refusal;
                 }

@@ -1,8 +1,9 @@
-//! The services that a request names besides its first. The caller needs the call's role for each of them.
+//! Finds the services that a request affects in addition to its main service. The caller must have the call's required
+//! role for each of them.
 
 use model::{
     Policy, ServiceName,
-    fleet::{Act, Request},
+    fleet::{Mutation, Request},
 };
 
 /// The additional services of a push. Includes `schema_of`, because a service that joins a database can raise its schema floor.
@@ -11,29 +12,29 @@ pub(crate) fn of_push<'a>(also: &'a [ServiceName], policy: Option<&'a Policy>) -
     also.iter().chain(partner).map(ServiceName::as_str).collect()
 }
 
-pub(crate) fn of_act(act: &Act) -> Vec<&str> {
-    match act {
-        Act::Ask { request: Request::Push { options, policy, .. }, .. } => {
+pub(crate) fn of_mutation(mutation: &Mutation) -> Vec<&str> {
+    match mutation {
+        Mutation::Request { request: Request::Push { options, policy, .. }, .. } => {
             of_push(&options.also, policy.as_ref())
         }
-        Act::Ask { request: Request::SetPolicy { policy }, .. } => of_push(&[], Some(policy)),
-        Act::Ask { request: Request::Revert(revert), .. } => of_push(&revert.also, None),
-        Act::Ask { request: Request::ChangeSecrets(change), .. } => of_push(&change.also, None),
+        Mutation::Request { request: Request::SetPolicy { policy }, .. } => of_push(&[], Some(policy)),
+        Mutation::Request { request: Request::Revert(revert), .. } => of_push(&revert.also, None),
+        Mutation::Request { request: Request::ChangeSecrets(change), .. } => of_push(&change.also, None),
         _ => Vec::new(),
     }
 }
 
-/// Records whether the caller is an operator of all the act's services. These requests may require that role,
-/// depending on the gates in effect when the act is applied.
-pub(crate) fn with_rights(act: Act, is_operator_of: impl Fn(&str) -> bool) -> Act {
-    let Act::Ask {
+/// Records whether the caller is an operator of all the mutation's services. These requests may require that role,
+/// depending on the gates in effect when the mutation is applied.
+pub(crate) fn with_rights(mutation: Mutation, is_operator_of: impl Fn(&str) -> bool) -> Mutation {
+    let Mutation::Request {
         service,
         request: Request::Push { .. } | Request::Abort { .. } | Request::Revert(_) | Request::Pause,
         ..
-    } = &act
+    } = &mutation
     else {
-        return act;
+        return mutation;
     };
-    let is_operator = of_act(&act).into_iter().chain([service.as_str()]).all(is_operator_of);
-    act.with_operator_role(is_operator)
+    let is_operator = of_mutation(&mutation).into_iter().chain([service.as_str()]).all(is_operator_of);
+    mutation.with_operator_role(is_operator)
 }

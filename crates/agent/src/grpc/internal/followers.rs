@@ -24,17 +24,18 @@ use host::clock;
 pub(crate) struct Followers(Arc<Mutex<BTreeMap<HostId, watch::Sender<()>>>>);
 
 impl Followers {
-    pub(crate) fn of(mut state: watch::Receiver<Arc<Fleet>>, tasks: &Tasks) -> Self {
+    pub(crate) fn spawn(mut state: watch::Receiver<Arc<Fleet>>, tasks: &Tasks) -> Self {
         let followers = Self::default();
         let shared = followers.clone();
         tasks.spawn("followers", async move {
-            let mut before: Option<Arc<Fleet>> = None;
+            let mut previous: Option<Arc<Fleet>> = None;
             while state.changed().await.is_ok() {
-                let now = state.borrow_and_update().clone();
-                let is_followed = shared.notify(before.as_deref(), &now);
-                let throttle = Throttle::of(&now);
-                // Keeping the state forces a copy when the next entry is applied.
-                before = Some(now).filter(|_| is_followed);
+                let current = state.borrow_and_update().clone();
+                let is_followed = shared.notify(previous.as_deref(), &current);
+                let throttle = Throttle::after_scan(&current);
+                // Keep the state only if a stream is open: holding the `Arc` forces a copy when the next entry is
+                // applied.
+                previous = Some(current).filter(|_| is_followed);
                 throttle.wait().await;
             }
             shared.lock().clear();
@@ -43,9 +44,10 @@ impl Followers {
     }
 
     /// Wakes the streams that a change affects. Returns whether any stream is open.
-    fn notify(&self, before: Option<&Fleet>, now: &Fleet) -> bool {
+    fn notify(&self, previous: Option<&Fleet>, current: &Fleet) -> bool {
         let senders = self.lock();
-        let hosts = before.map_or_else(|| senders.keys().collect(), |before| now.reassigned_since(before));
+        let hosts =
+            previous.map_or_else(|| senders.keys().collect(), |previous| current.reassigned_since(previous));
         hosts.into_iter().filter_map(|host| senders.get(host)).for_each(|follower| follower.send_replace(()));
         senders.values().any(|follower| !follower.is_closed())
     }
@@ -80,9 +82,9 @@ fn response(link: &Link, relay: &Relay, host: &HostId) -> Result<FollowResponse,
     let assignment = link.node().state().borrow().assignment(host);
     Ok(FollowResponse {
         assignment: serde_json::to_vec(&assignment).map_err(|error| Status::internal(error.to_string()))?,
-        members: link.group().iter().map(ToString::to_string).collect(),
+        members: link.member_addresses().iter().map(ToString::to_string).collect(),
         member_hosts: link.member_hosts().into_iter().map(String::from).collect(),
-        relays: relay.is_on(),
+        relays: relay.is_active(),
         is_large: relay.is_large(),
     })
 }

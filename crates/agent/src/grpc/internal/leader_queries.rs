@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// The health of the calling host in a target group.
-pub(crate) async fn standing(
+pub(crate) async fn target_health(
     context: &Context,
     membership: &Membership,
     request: &StandingRequest,
@@ -21,9 +21,10 @@ pub(crate) async fn standing(
     let host: HostId = request.host.parse().map_err(malformed)?;
     let address: SocketAddr = request.address.parse().map_err(malformed)?;
     let group = &request.group;
-    // Until a new leader has the host's report, the declaration applies. Otherwise all hosts would query AWS at once.
+    // A new leader may not have the host's profile yet. The empty default falls back to the host's declared balancer.
+    // Refusing instead would make all hosts query AWS at once.
     let profile = context.leadership.profile(&host).unwrap_or_default();
-    if !uses(&membership.link.node().state().borrow(), &host, &profile, group) {
+    if !uses_group(&membership.link.node().state().borrow(), &host, &profile, group) {
         return Err(Status::invalid_argument(format!("{host} declares no service behind {group}")));
     }
     let Some(groups) = context.adapters.balancer_groups() else {
@@ -31,16 +32,16 @@ pub(crate) async fn standing(
     };
     let target = Target { host, address };
     let result = groups.health(group, &target, Duration::from_millis(request.age_ms)).await;
-    let (standing, age) = result.map_err(|fault| match fault.kind {
+    let (health, age) = result.map_err(|fault| match fault.kind {
         FaultKind::Throttled => Status::resource_exhausted(Chain(&fault).to_string()),
         FaultKind::Transient | FaultKind::Permanent => Status::unavailable(Chain(&fault).to_string()),
     })?;
-    let standing = serde_json::to_vec(&standing).map_err(|error| Status::internal(error.to_string()))?;
-    Ok(StandingResponse { standing, age_ms: u64::try_from(age.as_millis()).unwrap_or(u64::MAX) })
+    let health = serde_json::to_vec(&health).map_err(|error| Status::internal(error.to_string()))?;
+    Ok(StandingResponse { standing: health, age_ms: u64::try_from(age.as_millis()).unwrap_or(u64::MAX) })
 }
 
 /// The addresses of the hosts in the inventory.
-pub(crate) async fn listed(context: &Context) -> Result<ListedResponse, Status> {
+pub(crate) async fn inventory_addresses(context: &Context) -> Result<ListedResponse, Status> {
     let listed = context.inventory.list().await;
     let listed = listed.map_err(|fault| Status::unavailable(Chain(&fault).to_string()))?;
     let addresses = ports::inventory::present(&listed).map(|address| address.to_string());
@@ -59,9 +60,10 @@ pub(super) fn malformed(error: impl std::error::Error) -> Status {
 }
 
 /// Whether the host runs a service behind this target group. AWS is never queried for other target groups.
-fn uses(fleet: &Fleet, host: &HostId, profile: &HostProfile, group: &str) -> bool {
+fn uses_group(fleet: &Fleet, host: &HostId, profile: &HostProfile, group: &str) -> bool {
     let services = fleet.hosts.get(host).into_iter().flat_map(|host| &host.services);
-    let balancers = services.filter_map(|(service, here)| profile.applied_balancer(service, here));
+    let balancers =
+        services.filter_map(|(service, host_service)| profile.applied_balancer(service, host_service));
     balancers.flat_map(target_groups_in).any(|(arn, _)| arn == group)
 }
 
@@ -82,12 +84,19 @@ mod tests {
             ("h2", "arn:aws:web", false),
         ] {
             let older_agent = HostProfile::default();
-            assert_eq!(uses(&fleet, &host.parse().unwrap(), &older_agent, group), declared, "{host} {group}");
+            assert_eq!(
+                uses_group(&fleet, &host.parse().unwrap(), &older_agent, group),
+                declared,
+                "{host} {group}"
+            );
         }
         let applied_balancers = BTreeMap::from([("web".parse().unwrap(), "arn:aws:old at 80".to_owned())]);
         let h1 = "h1".parse().unwrap();
         let edited = HostProfile { applied_balancers, ..HostProfile::default() };
-        assert!(uses(&fleet, &h1, &edited, "arn:aws:old"));
-        assert!(!uses(&fleet, &h1, &edited, "arn:aws:web"), "it is only in the files");
+        assert!(uses_group(&fleet, &h1, &edited, "arn:aws:old"));
+        assert!(
+            !uses_group(&fleet, &h1, &edited, "arn:aws:web"),
+            "a group that is declared but not applied should be rejected"
+        );
     }
 }

@@ -30,7 +30,7 @@ impl Gate {
         let closed = || Status::unavailable("this agent is stopping");
         self.backend
             .requests
-            .send(FormingRequest::Contacted(cluster, host, done))
+            .send(FormingRequest::RaftContact(cluster, host, done))
             .await
             .map_err(|_| closed())?;
         answered.await.map_err(|_| closed())
@@ -42,7 +42,7 @@ impl Peer for Gate {
     async fn exchange(&self, request: Request<PeerRequest>) -> Result<Response<PeerResponse>, Status> {
         let from = request.get_ref().from.rsplit_once('.').map_or("an unknown host", |(host, _)| host);
         let principal = Principal::of(&request);
-        principal.check_is(from)?;
+        principal.check_is_host(from)?;
         // Raft would accept any sender with a higher term as the leader.
         if let (Principal::Host(host), Some(membership)) = (&principal, self.backend.handle.get())
             && membership.link.cluster().as_str() == request.get_ref().cluster

@@ -27,11 +27,12 @@ impl ReachabilityService {
     }
 }
 
-/// Whether `address` is another host of the fleet. An agent without a replica knows only the members, but only members call it.
+/// Whether `address` belongs to another host of the fleet. An agent without a replica knows only the Raft members, which
+/// is enough, because only members ask such an agent for a check.
 fn is_known(link: &Link, host: &HostId, address: SocketAddr) -> bool {
     let is_enrolled =
         link.node().state().borrow().present().any(|(name, it)| name == host && it.address == address);
-    address != link.me() && (is_enrolled || link.peers().members().contains(&address))
+    address != link.own_address() && (is_enrolled || link.peers().members().contains(&address))
 }
 
 #[tonic::async_trait]
@@ -40,7 +41,7 @@ impl Reachability for ReachabilityService {
         &self,
         request: Request<CallBackRequest>,
     ) -> Result<Response<CallBackResponse>, Status> {
-        Principal::of(&request).check_is(&request.get_ref().host)?;
+        Principal::of(&request).check_is_host(&request.get_ref().host)?;
         let request = request.into_inner();
         let membership =
             self.handle.get().ok_or_else(|| Status::unavailable("this agent is not in a cluster yet"))?;
@@ -52,12 +53,15 @@ impl Reachability for ReachabilityService {
             .filter(|(host, address)| is_known(&membership.link, host, *address))
             .ok_or_else(|| Status::permission_denied("the caller is not enrolled at that address"))?;
         let _permit = self.permits.acquire().await;
-        Ok(Response::new(match witness::examine(self.handle.context(), &host, address, &request).await {
-            Ok(host_keys) => CallBackResponse { failure: None, host_keys },
-            Err(why) => CallBackResponse { failure: Some(why), host_keys: Vec::new() },
-        }))
+        Ok(Response::new(
+            match witness::check_reachable(self.handle.context(), &host, address, &request).await {
+                Ok(host_keys) => CallBackResponse { failure: None, host_keys },
+                Err(why) => CallBackResponse { failure: Some(why), host_keys: Vec::new() },
+            },
+        ))
     }
 
+    /// Receives a witness's test call. Succeeds if its nonce belongs to a check that this agent has requested.
     async fn knock(&self, request: Request<KnockRequest>) -> Result<Response<KnockResponse>, Status> {
         if self.handle.context().witnesses.for_agents.is_open(&request.get_ref().nonce) {
             return Ok(Response::new(KnockResponse {}));

@@ -25,16 +25,17 @@ use tokio::{
 use tonic::{Code, Response, Status, transport::Channel};
 use tracing::{info, warn};
 
-use crate::cluster::link::{Link, Redirect, VERSION, within};
+use crate::cluster::link::{Link, Redirect, VERSION, with_timeout};
 use crate::grpc::auth::principal::Principal;
 use crate::tasks::Tasks;
 
 /// How long status reports are collected for one batch.
 const BATCH_INTERVAL: Duration = Duration::from_millis(250);
-/// The timeout for delivering a batch. It is long, because more connections would not help a leader that is only busy.
+/// The timeout for delivering a batch. It is long, because after a failure hosts connect to the leader directly, which
+/// would add load to a leader that is merely busy.
 const BATCH_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long batches may fail before relaying stops. If batches are refused, hosts find out before they count as silent;
-/// if the calls hang, possibly just after.
+/// How long batches may fail before relaying stops. If the leader refuses the batches, hosts switch to calling it
+/// directly before they count as silent. If the calls hang instead, hosts may briefly count as silent first.
 const FAILURE_GRACE: Duration = Duration::from_secs(1);
 /// The timeout for a host's forwarded call. The host retries.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(2);
@@ -52,7 +53,7 @@ pub(crate) struct Relay(Arc<Inner>);
 struct Inner {
     link: Link,
     /// `cluster.relay_above`.
-    above: usize,
+    relay_above: usize,
     tasks: Tasks,
     reports: Semaphore,
     batch: Mutex<Batch>,
@@ -64,22 +65,22 @@ struct Batch {
     waiting: BTreeMap<String, SightRequest>,
     /// Whether the sending task is running.
     is_sending: bool,
-    failing: Option<Failing>,
+    streak: Option<FailureStreak>,
 }
 
 /// Consecutive failed deliveries to one leader.
 #[derive(Clone, Copy)]
-struct Failing {
+struct FailureStreak {
     leader: SocketAddr,
     since: Instant,
     is_logged: bool,
 }
 
 impl Relay {
-    pub(crate) fn new(link: Link, above: usize, tasks: Tasks) -> Self {
+    pub(crate) fn new(link: Link, relay_above: usize, tasks: Tasks) -> Self {
         Self(Arc::new(Inner {
             link,
-            above,
+            relay_above,
             tasks,
             reports: Semaphore::new(MAX_REPORTS_IN_FLIGHT),
             batch: Mutex::default(),
@@ -87,11 +88,11 @@ impl Relay {
     }
 
     /// Whether this agent relays now.
-    pub(crate) fn is_on(&self) -> bool {
-        let failing = self.lock().failing;
+    pub(crate) fn is_active(&self) -> bool {
+        let streak = self.lock().streak;
         // An agent that has just started may be partitioned without knowing it yet.
-        let has_seen_leader = self.0.link.node().last_leader_contact().is_some() || self.0.link.leads();
-        self.is_wanted() && has_seen_leader && !failing.is_some_and(|failing| self.is_cut_off(failing))
+        let has_seen_leader = self.0.link.node().last_leader_contact().is_some() || self.0.link.is_leader();
+        self.is_wanted() && has_seen_leader && !streak.is_some_and(|streak| self.is_cut_off(streak))
     }
 
     /// Whether the caller may act on behalf of other hosts.
@@ -120,7 +121,7 @@ impl Relay {
     ) -> Result<Response<ProposeResponse>, Redirect> {
         let link = &self.0.link;
         let leader = link.leader().ok_or_else(|| Redirect::new(None, "no leader is known"))?;
-        let answer = within(FORWARD_TIMEOUT, async {
+        let answer = with_timeout(FORWARD_TIMEOUT, async {
             let _permit = self.0.reports.acquire().await;
             self.client(leader).propose(request).await
         });
@@ -132,12 +133,15 @@ impl Relay {
     }
 
     /// Forwards a query, and returns the leader's response or error.
-    pub(crate) async fn ask<T, F>(&self, ask: impl FnOnce(AgentClient<Channel>) -> F) -> Result<T, Status>
+    pub(crate) async fn forward<T, F>(
+        &self,
+        forward: impl FnOnce(AgentClient<Channel>) -> F,
+    ) -> Result<T, Status>
     where
         F: Future<Output = Result<T, Status>>,
     {
         let leader = self.0.link.leader().ok_or_else(|| Status::failed_precondition("no leader is known"))?;
-        within(FORWARD_TIMEOUT, ask(self.client(leader))).await
+        with_timeout(FORWARD_TIMEOUT, forward(self.client(leader))).await
     }
 
     /// Sends batches until the queue is empty. After a failure it keeps sending empty batches, to detect when delivery
@@ -148,7 +152,7 @@ impl Relay {
             let is_wanted = self.is_wanted();
             let sightings = {
                 let mut batch = self.lock();
-                if !is_wanted || (batch.waiting.is_empty() && batch.failing.is_none()) {
+                if !is_wanted || (batch.waiting.is_empty() && batch.streak.is_none()) {
                     *batch = Batch::default();
                     return;
                 }
@@ -159,34 +163,35 @@ impl Relay {
             let cluster = self.0.link.cluster().to_string();
             let request = RelaySightingsRequest { version: VERSION, cluster, sightings };
             let started = Instant::now();
-            let answer = within(BATCH_TIMEOUT, self.client(leader).relay_sightings(request)).await;
+            let answer = with_timeout(BATCH_TIMEOUT, self.client(leader).relay_sightings(request)).await;
             self.record_delivery(leader, started, answer.err());
         }
     }
 
     /// Records the result of a delivery.
     fn record_delivery(&self, leader: SocketAddr, started: Instant, failure: Option<Status>) {
-        let before = self.lock().failing;
+        let before = self.lock().streak;
         let Some(failure) = failure else {
             if before.is_some_and(|before| before.is_logged) {
                 info!(%leader, "this member is relaying again");
             }
-            self.lock().failing = None;
+            self.lock().streak = None;
             return;
         };
-        let first = Failing { leader, since: started, is_logged: false };
-        let mut failing = before.filter(|before| before.leader == leader).unwrap_or(first);
-        if self.is_cut_off(failing) && !std::mem::replace(&mut failing.is_logged, true) {
+        let first = FailureStreak { leader, since: started, is_logged: false };
+        let mut streak = before.filter(|before| before.leader == leader).unwrap_or(first);
+        if self.is_cut_off(streak) && !std::mem::replace(&mut streak.is_logged, true) {
             warn!(%leader, why = failure.message(), "this member cannot relay; its hosts call the leader directly");
         }
-        self.lock().failing = Some(failing);
+        self.lock().streak = Some(streak);
     }
 
-    /// Whether the leader was still in contact well after batches began to fail.
-    fn is_cut_off(&self, failing: Failing) -> bool {
+    /// Whether this member hears from the leader but cannot call it: the leader's Raft messages were still arriving
+    /// `FAILURE_GRACE` after batches began to fail.
+    fn is_cut_off(&self, streak: FailureStreak) -> bool {
         let link = &self.0.link;
-        link.leader() == Some(failing.leader)
-            && Some(failing.since + FAILURE_GRACE) < link.node().last_leader_contact()
+        link.leader() == Some(streak.leader)
+            && Some(streak.since + FAILURE_GRACE) < link.node().last_leader_contact()
     }
 
     fn is_wanted(&self) -> bool {
@@ -194,11 +199,11 @@ impl Relay {
     }
 
     pub(crate) fn is_large(&self) -> bool {
-        self.0.link.node().state().borrow().present().nth(self.0.above).is_some()
+        self.0.link.node().state().borrow().present().nth(self.0.relay_above).is_some()
     }
 
     fn client(&self, leader: SocketAddr) -> AgentClient<Channel> {
-        AgentClient::new(self.0.link.connections().to(leader))
+        AgentClient::new(self.0.link.connections().get(leader))
     }
 
     fn lock(&self) -> MutexGuard<'_, Batch> {

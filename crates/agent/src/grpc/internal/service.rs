@@ -15,8 +15,8 @@ use api::v1::{
 };
 use model::{
     HostId,
-    fleet::{Act, Command, Reply},
-    forming::Ask,
+    fleet::{Command, Mutation, Reply},
+    forming::RequestMessage,
     key::KeyId,
 };
 use tls::{Expiries, Expiry};
@@ -94,8 +94,9 @@ impl InternalService {
     }
 
     /// The relay, if this call should be forwarded to the leader.
-    fn relaying(&self, membership: &Membership, may_relay: bool) -> Option<&Relay> {
-        Some(self.relay(membership)).filter(|relay| may_relay && !membership.link.leads() && relay.is_on())
+    fn active_relay(&self, membership: &Membership, may_relay: bool) -> Option<&Relay> {
+        Some(self.relay(membership))
+            .filter(|relay| may_relay && !membership.link.is_leader() && relay.is_active())
     }
 
     /// Records a status report. Returns whether this agent is the leader; otherwise the report has no effect.
@@ -104,7 +105,7 @@ impl InternalService {
             .host
             .parse()
             .map_err(|error: model::ids::InvalidId| Status::invalid_argument(error.to_string()))?;
-        let seen: ServiceReports = serde_json::from_slice(&sighting.sightings)
+        let reports: ServiceReports = serde_json::from_slice(&sighting.sightings)
             .map_err(|error| malformed("status report", &error))?;
         let clock_ms = sighting.clock_ms;
         let ahead_ms = clock_ms.checked_signed_diff(clock::wall().0).filter(|_| clock_ms != 0);
@@ -120,10 +121,10 @@ impl InternalService {
             notify_targets: HostProfile::bounded_targets(&sighting.notify_targets),
             applied_balancers: HostProfile::bounded_balancers(&sighting.applied_balancers),
             variables: HostProfile::bounded_variables(&sighting.variables),
-            silent_balancers: HostProfile::bounded_silences(&sighting.silent_balancers),
+            silent_balancers: HostProfile::bounded_silent_balancers(&sighting.silent_balancers),
             ..HostProfile::new(sighting.roles.clone(), &sighting.notices, ahead_ms)
         };
-        Ok(self.backend.handle.context().leadership.record_report(&host, seen, profile))
+        Ok(self.backend.handle.context().leadership.record_report(&host, reports, profile))
     }
 
     fn check_name(&self, name: &str) -> Result<(), Status> {
@@ -165,7 +166,7 @@ impl Agent for InternalService {
         let membership = self.membership(request.version, &request.cluster)?;
         let mut command: Command =
             serde_json::from_slice(&request.command).map_err(|error| malformed("command", &error))?;
-        let reporter = if let Act::Report { host, .. } = &command.act { Some(host) } else { None };
+        let reporter = if let Mutation::Report { host, .. } = &command.mutation { Some(host) } else { None };
         // A member that relays a report has already checked its sender.
         let relayed =
             reporter.filter(|_| !request.may_relay && self.relay(&membership).may_relay(&principal));
@@ -174,7 +175,7 @@ impl Agent for InternalService {
             &command,
             &membership,
         )?;
-        if let Some(relay) = self.relaying(&membership, request.may_relay && reporter.is_some()) {
+        if let Some(relay) = self.active_relay(&membership, request.may_relay && reporter.is_some()) {
             let request = ProposeRequest { may_relay: false, ..request };
             return relay.report(request).await.map_err(redirect_status);
         }
@@ -182,27 +183,28 @@ impl Agent for InternalService {
             return Err(not_member(&membership));
         }
         let fleet = membership.link.node().state().borrow().clone();
-        let (context, mut allowed) = (self.backend.handle.context(), fleet.check_proposer(&command));
+        let context = self.backend.handle.context();
+        let mut allowed = fleet.check_proposer(&command);
         if let Principal::Host(proposer) = &principal
             && allowed.is_ok()
-            && command.act.by().is_some()
-            && !is_restore_by_member(&command.act, proposer, &membership)
+            && command.mutation.by().is_some()
+            && !is_restore_by_member(&command.mutation, proposer, &membership)
         {
             // Only the leader checks roles. A new leader has the whole keyring once a quorum has confirmed it.
             self.check_is_leader(&membership)?;
             let is_voter = membership.link.voter_hosts().contains(proposer);
-            allowed = signed_calls::apply(
+            allowed = signed_calls::authorise(
                 context,
                 &fleet,
                 proposer,
                 is_voter,
-                &mut command.act,
+                &mut command.mutation,
                 request.warrant.as_ref(),
             );
         }
         let (revision, reply) = match allowed {
             Ok(()) => {
-                // Otherwise each waiting call would keep a copy of the fleet state.
+                // Drop the snapshot before waiting, or each pending call would keep a copy of the fleet state alive.
                 drop(fleet);
                 membership.link.propose_locally(&command, COMMIT_TIMEOUT).await.map_err(redirect_status)?
             }
@@ -215,7 +217,7 @@ impl Agent for InternalService {
     type FollowStream = Pin<Box<dyn Stream<Item = Result<FollowResponse, Status>> + Send>>;
 
     async fn follow(&self, request: Request<FollowRequest>) -> Result<Response<Self::FollowStream>, Status> {
-        Principal::of(&request).check_is(&request.get_ref().host)?;
+        Principal::of(&request).check_is_host(&request.get_ref().host)?;
         let FollowRequest { version, cluster, host } = request.into_inner();
         let membership = self.membership(version, &cluster)?;
         if !membership.link.is_member() {
@@ -225,7 +227,7 @@ impl Agent for InternalService {
             .parse()
             .map_err(|error: model::ids::InvalidId| Status::invalid_argument(error.to_string()))?;
         let followers = self.followers.get_or_init(|| {
-            Followers::of(membership.link.node().state(), &self.backend.handle.context().tasks)
+            Followers::spawn(membership.link.node().state(), &self.backend.handle.context().tasks)
         });
         Ok(Response::new(Box::pin(followers.stream(
             membership.link.clone(),
@@ -234,9 +236,10 @@ impl Agent for InternalService {
         ))))
     }
 
+    /// Receives a host's status report.
     async fn sight(&self, request: Request<SightRequest>) -> Result<Response<SightResponse>, Status> {
-        Principal::of(&request).check_is(&request.get_ref().host)?;
-        let key = request.extensions().get::<RemoteEnd>().and_then(|end| end.presented.key());
+        Principal::of(&request).check_is_host(&request.get_ref().host)?;
+        let key = request.extensions().get::<RemoteEnd>().and_then(|remote| remote.auth.key());
         let sighting = request.into_inner();
         let membership = self.membership(sighting.version, &sighting.cluster)?;
         let texts = sighting
@@ -249,7 +252,7 @@ impl Agent for InternalService {
             .chain([&sighting.roles, &sighting.host])
             .map(|text| text.len() + 2);
         let fits = sighting.sightings.len() + texts.sum::<usize>() <= MAX_STATUS_BYTES;
-        if let Some(relay) = self.relaying(&membership, sighting.may_relay && fits) {
+        if let Some(relay) = self.active_relay(&membership, sighting.may_relay && fits) {
             relay.enqueue(sighting);
             let leader = membership.link.leader().map(|leader| leader.to_string()).unwrap_or_default();
             return Ok(Response::new(SightResponse { leader: Some(leader) }));
@@ -286,31 +289,33 @@ impl Agent for InternalService {
         Ok(Response::new(RelaySightingsResponse {}))
     }
 
+    /// Returns the calling host's health in a target group.
     async fn standing(
         &self,
         request: Request<StandingRequest>,
     ) -> Result<Response<StandingResponse>, Status> {
         let request = request.into_inner();
         let membership = self.membership(request.version, &request.cluster)?;
-        if let Some(relay) = self.relaying(&membership, request.may_relay) {
+        if let Some(relay) = self.active_relay(&membership, request.may_relay) {
             let request = StandingRequest { may_relay: false, ..request };
-            return relay.ask(|mut leader| async move { leader.standing(request).await }).await;
+            return relay.forward(|mut leader| async move { leader.standing(request).await }).await;
         }
         self.check_is_leader(&membership)?;
-        super::leader_queries::standing(self.backend.handle.context(), &membership, &request)
+        super::leader_queries::target_health(self.backend.handle.context(), &membership, &request)
             .await
             .map(Response::new)
     }
 
+    /// Returns the addresses in the leader's inventory.
     async fn listed(&self, request: Request<ListedRequest>) -> Result<Response<ListedResponse>, Status> {
         let request = request.into_inner();
         let membership = self.membership(request.version, &request.cluster)?;
-        if let Some(relay) = self.relaying(&membership, request.may_relay) {
+        if let Some(relay) = self.active_relay(&membership, request.may_relay) {
             let request = ListedRequest { may_relay: false, ..request };
-            return relay.ask(|mut leader| async move { leader.listed(request).await }).await;
+            return relay.forward(|mut leader| async move { leader.listed(request).await }).await;
         }
         self.check_is_leader(&membership)?;
-        super::leader_queries::listed(self.backend.handle.context()).await.map(Response::new)
+        super::leader_queries::inventory_addresses(self.backend.handle.context()).await.map(Response::new)
     }
 
     async fn dropped_folders(
@@ -321,7 +326,7 @@ impl Agent for InternalService {
         self.membership(request.version, &request.cluster)?;
         let service = service_name(&request.service)?;
         let state = &self.backend.handle.context().settings.agent.state_dir;
-        Ok(Response::new(atomicfile::blocking(|| dropped_folders::of_this_host(state, &service, &request))))
+        Ok(Response::new(atomicfile::blocking(|| dropped_folders::list_local(state, &service, &request))))
     }
 
     async fn check_definition(
@@ -330,18 +335,19 @@ impl Agent for InternalService {
     ) -> Result<Response<CheckDefinitionResponse>, Status> {
         let request = request.into_inner();
         self.membership(request.version, &request.cluster)?;
-        host_checks::of_this_host(self.backend.handle.context(), request).await.map(Response::new)
+        host_checks::check_local(self.backend.handle.context(), request).await.map(Response::new)
     }
 
     async fn track(&self, request: Request<TrackRequest>) -> Result<Response<TrackResponse>, Status> {
-        let (principal, request) = (Principal::of(&request), request.into_inner());
+        let principal = Principal::of(&request);
+        let request = request.into_inner();
         let membership = self.membership(request.version, &request.cluster)?;
         if request.may_relay || !self.relay(&membership).may_relay(&principal) {
-            principal.check_is(&request.host)?;
+            principal.check_is_host(&request.host)?;
         }
-        if let Some(relay) = self.relaying(&membership, request.may_relay) {
+        if let Some(relay) = self.active_relay(&membership, request.may_relay) {
             let request = TrackRequest { may_relay: false, ..request };
-            return relay.ask(|mut leader| async move { leader.track(request).await }).await;
+            return relay.forward(|mut leader| async move { leader.track(request).await }).await;
         }
         self.check_is_leader(&membership)?;
         super::leader_queries::track(&membership, &request).map(Response::new)
@@ -385,11 +391,12 @@ impl Agent for InternalService {
         let FormRequest { version, name, question, wants_list } = request.into_inner();
         check_version(version)?;
         self.check_name(&name)?;
-        let ask: Ask = serde_json::from_slice(&question).map_err(|error| malformed("query", &error))?;
-        principal.check_is(ask.from.host.as_str())?;
+        let query: RequestMessage =
+            serde_json::from_slice(&question).map_err(|error| malformed("query", &error))?;
+        principal.check_is_host(query.from.host.as_str())?;
         let (reply, answer) = oneshot::channel();
         let closed = || Status::unavailable("this agent is stopping");
-        self.backend.requests.send(FormingRequest::Asked(ask, reply)).await.map_err(|_| closed())?;
+        self.backend.requests.send(FormingRequest::Question(query, reply)).await.map_err(|_| closed())?;
         let answer =
             answer.await.map_err(|_| Status::unavailable("this agent dropped the forming request"))?;
         let answer = serde_json::to_vec(&answer).map_err(|error| Status::internal(error.to_string()))?;
@@ -397,13 +404,15 @@ impl Agent for InternalService {
         Ok(Response::new(FormResponse { answer, listed }))
     }
 
+    /// Describes this agent's copy of the replicated state, for a recovery.
     async fn holds(&self, request: Request<HoldsRequest>) -> Result<Response<HoldsResponse>, Status> {
         let HoldsRequest { version, cluster, name } = request.into_inner();
         check_version(version)?;
         self.check_name(&name)?;
-        Ok(Response::new(survey::here(&*self.membership(version, &cluster)?)))
+        Ok(Response::new(survey::local_response(&*self.membership(version, &cluster)?)))
     }
 
+    /// Receives the notice that a recovered cluster has replaced this agent's.
     async fn succeed(&self, request: Request<SucceedRequest>) -> Result<Response<SucceedResponse>, Status> {
         let SucceedRequest { version, name, succession, members } = request.into_inner();
         check_version(version)?;
@@ -413,7 +422,7 @@ impl Agent for InternalService {
         let members = members.iter().filter_map(|address| address.parse().ok()).collect();
         let (reply, answer) = oneshot::channel();
         let stopping = || Status::unavailable("this agent is stopping");
-        let request = FormingRequest::Succeeded(Successor { succession, members }, Some(reply));
+        let request = FormingRequest::Successor(Successor { succession, members }, Some(reply));
         self.backend.requests.send(request).await.map_err(|_| stopping())?;
         Ok(Response::new(SucceedResponse { follows: answer.await.map_err(|_| stopping())? }))
     }

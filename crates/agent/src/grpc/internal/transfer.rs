@@ -68,7 +68,7 @@ impl Transfer for TransferService {
 
     async fn export(&self, request: Request<v1::ExportRequest>) -> RpcResult<Chunks> {
         let v1::ExportRequest { service, release, host } = request.get_ref();
-        Principal::of(&request).check_is(host)?;
+        Principal::of(&request).check_is_host(host)?;
         let (service, release) = parse_key(service, release)?;
         self.distribution()?
             .export(&service, release, &host.parse().map_err(malformed)?)

@@ -80,12 +80,12 @@ pub(crate) fn accept(
     let limit =
         files.saturating_sub(RESERVED_FILES).clamp(CONNECTION_LIMIT_RANGE.0, CONNECTION_LIMIT_RANGE.1);
     let permits = Arc::new(Semaphore::new(usize::try_from(limit).unwrap_or(Semaphore::MAX_PERMITS)));
-    let (accepted, stream) = mpsc::channel(1);
+    let (sender, stream) = mpsc::channel(1);
     tokio::spawn(async move {
         tokio::select! {
-            () = accepted.closed() => (),
-            () = accept_tcp(&listener, &acceptor, permits, &accepted) => (),
-            () = accept_local(local, &acceptor, &accepted) => (),
+            () = sender.closed() => (),
+            () = accept_tcp(&listener, &acceptor, permits, &sender) => (),
+            () = accept_local(local, &acceptor, &sender) => (),
         }
     });
     ReceiverStream::new(stream)
@@ -97,7 +97,7 @@ async fn accept_tcp(
     listener: &TcpListener,
     acceptor: &Acceptor,
     permits: Arc<Semaphore>,
-    accepted: &ConnectionSender,
+    sender: &ConnectionSender,
 ) {
     let mut has_warned = false;
     loop {
@@ -117,24 +117,25 @@ async fn accept_tcp(
         // If the connection is already closed, its first use reports that.
         let _ = stream.set_nodelay(true).and_then(|()| liveness::enable_tcp_keepalive(&stream));
         // A handshake waits for the remote end, and must not block other connections.
-        let (acceptor, accepted) = (acceptor.clone(), accepted.clone());
+        let acceptor = acceptor.clone();
+        let sender = sender.clone();
         tokio::spawn(async move {
             if let Some(connection) = acceptor.receive(stream, permit).await {
-                let _ = accepted.send(Ok(connection)).await;
+                let _ = sender.send(Ok(connection)).await;
             }
         });
     }
 }
 
 /// The Unix socket has its own limit, so that the host's administrator can connect while TCP connections are exhausted.
-async fn accept_local(listener: Option<UnixListener>, acceptor: &Acceptor, accepted: &ConnectionSender) {
+async fn accept_local(listener: Option<UnixListener>, acceptor: &Acceptor, sender: &ConnectionSender) {
     let Some(listener) = listener else { return std::future::pending().await };
     let permits = Arc::new(Semaphore::new(MAX_LOCAL_CONNECTIONS));
     loop {
         let Ok(permit) = permits.clone().acquire_owned().await else { return };
         match listener.accept().await {
             Ok((stream, _)) => {
-                let _ = accepted.send(Ok(acceptor.receive_local(stream, permit))).await;
+                let _ = sender.send(Ok(acceptor.receive_local(stream, permit))).await;
             }
             Err(error) => {
                 warn!(%error, "cannot accept a connection on the Unix socket");

@@ -17,7 +17,7 @@ use crate::{
     configuration::Configuration,
     grpc::auth::{
         audit::Subject,
-        principal::{Presented, Principal, RemoteEnd},
+        principal::{PeerAuth, Principal, RemoteEnd},
     },
 };
 use model::fleet::Caller;
@@ -63,26 +63,26 @@ impl Acceptor {
         if self.credentials.is_none()
             && self.configuration.settings().access.all_local_accounts != Some(false)
         {
-            let presented = Presented::AnyAccount(self.configuration.clone());
-            return Some(Connection::new(Either::Left(Wire::Plain(stream)), tcp, presented, permit));
+            let auth = PeerAuth::AnyAccount(self.configuration.clone());
+            return Some(Connection::new(Either::Left(Wire::Plain(stream)), tcp, auth, permit));
         }
         let address = stream.peer_addr().ok()?.ip().to_canonical();
-        let is_fleet_address = self.peers.has(address);
+        let is_fleet_address = self.peers.contains_ip(address);
         let handshake_permit = self.handshake_limits.acquire(address, is_fleet_address)?;
-        let (wire, presented) = match &self.credentials {
+        let (wire, auth) = match &self.credentials {
             Some(credentials) => self.handshake(stream, credentials, is_fleet_address).await?,
             None => authenticate_account(stream).await?,
         };
-        let why = if let Principal::Unauthenticated(why) = presented.principal() { Some(why) } else { None };
+        let why = if let Principal::Unauthenticated(why) = auth.principal() { Some(why) } else { None };
         if let Some(why) = why.as_ref().filter(|_| self.handshake_limits.should_log()) {
             info!(%address, %why, "refused an unauthenticated caller");
             let subject =
-                Subject { caller: Caller::at(address), identity: String::new(), key: presented.key() };
+                Subject { caller: Caller::from_address(address), identity: String::new(), key: auth.key() };
             subject.write_line("Connect", None, None, &format!("refused: {why}"));
         }
         let deadline = why.is_some().then(|| Box::pin(sleep(UNAUTHENTICATED_TIMEOUT)));
         let handshake_permit = Some(handshake_permit).filter(|_| why.is_some());
-        let connection = Connection::new(Either::Left(wire), tcp, presented, permit);
+        let connection = Connection::new(Either::Left(wire), tcp, auth, permit);
         Some(Connection { deadline, _handshake_permit: handshake_permit, ..connection })
     }
 
@@ -91,40 +91,41 @@ impl Acceptor {
         stream: TcpStream,
         credentials: &Credentials,
         is_fleet_address: bool,
-    ) -> Option<(Wire, Presented)> {
+    ) -> Option<(Wire, PeerAuth)> {
         let address = stream.peer_addr().ok()?;
         let accepted = tls::accept(stream, credentials).await;
-        let (wire, shown) =
+        let (wire, certificate) =
             accepted.inspect_err(|error| debug!(%address, %error, "TLS handshake failed")).ok()?;
-        if let Some((host, expiry)) = shown.as_ref().and_then(tls::ClientCertificate::expired_host) {
-            self.leadership.note_expired(host, expiry);
+        if let Some((host, expiry)) = certificate.as_ref().and_then(tls::ClientCertificate::expired_host) {
+            self.leadership.record_expired(host, expiry);
         }
-        let presented = match shown {
-            Some(shown) => Presented::Certificate(Arc::new(shown), self.configuration.clone()),
+        let auth = match certificate {
+            Some(certificate) => PeerAuth::Certificate(Arc::new(certificate), self.configuration.clone()),
             None if self.configuration.settings().transport.insecure && is_fleet_address => {
-                Presented::Address(credentials.clone())
+                PeerAuth::Address(credentials.clone())
             }
-            None => Presented::Insufficient,
+            None => PeerAuth::Insufficient,
         };
-        Some((wire, presented))
+        Some((wire, auth))
     }
 
     /// Prepares a connection on the agent's Unix socket for serving.
     pub(crate) fn receive_local(&self, stream: UnixStream, permit: OwnedSemaphorePermit) -> Connection {
         let is_admin = stream.peer_cred().is_ok_and(|peer| is_admin(peer.uid()));
-        let presented =
-            if self.credentials.is_some() { Presented::Root { is_admin } } else { Presented::Nothing };
+        let auth =
+            if self.credentials.is_some() { PeerAuth::Root { is_admin } } else { PeerAuth::NotRequired };
         let tcp = TcpConnectInfo { local_addr: None, remote_addr: None };
-        Connection::new(Either::Right(stream), tcp, presented, permit)
+        Connection::new(Either::Right(stream), tcp, auth, permit)
     }
 }
 
 /// Authenticates a loopback connection by the account that owns its remote end.
-async fn authenticate_account(stream: TcpStream) -> Option<(Wire, Presented)> {
-    let (theirs, ours) = (stream.peer_addr().ok()?, stream.local_addr().ok()?);
-    let uid = tokio::task::spawn_blocking(move || checks::owner_of(theirs, ours)).await.ok()?;
+async fn authenticate_account(stream: TcpStream) -> Option<(Wire, PeerAuth)> {
+    let peer = stream.peer_addr().ok()?;
+    let local = stream.local_addr().ok()?;
+    let uid = tokio::task::spawn_blocking(move || checks::owner_of(peer, local)).await.ok()?;
     let is_admin = uid.is_some_and(is_admin);
-    Some((Wire::Plain(stream), if is_admin { Presented::Nothing } else { Presented::OtherAccount }))
+    Some((Wire::Plain(stream), if is_admin { PeerAuth::NotRequired } else { PeerAuth::OtherAccount }))
 }
 
 /// Whether the account is root or the agent's own user.
@@ -135,7 +136,7 @@ fn is_admin(uid: u32) -> bool {
 /// An open connection, with the permits that count it against the limits.
 pub(crate) struct Connection {
     wire: Either<Wire, UnixStream>,
-    end: RemoteEnd,
+    remote: RemoteEnd,
     liveness: Liveness,
     /// The deadline at which an unauthenticated connection is closed.
     deadline: Option<Pin<Box<Sleep>>>,
@@ -147,13 +148,13 @@ impl Connection {
     fn new(
         wire: Either<Wire, UnixStream>,
         tcp: TcpConnectInfo,
-        presented: Presented,
+        auth: PeerAuth,
         permit: OwnedSemaphorePermit,
     ) -> Self {
         let suspendable = Suspendable::default();
         let liveness = Liveness::new(suspendable.clone(), tcp.clone());
-        let end = RemoteEnd { tcp, presented, suspendable };
-        Self { wire, end, liveness, deadline: None, _handshake_permit: None, _permit: permit }
+        let remote = RemoteEnd { tcp, auth, suspendable };
+        Self { wire, remote, liveness, deadline: None, _handshake_permit: None, _permit: permit }
     }
 
     /// Also checked on writes, so that a client cannot keep the connection open by not reading.
@@ -168,7 +169,7 @@ impl Connected for Connection {
     type ConnectInfo = RemoteEnd;
 
     fn connect_info(&self) -> RemoteEnd {
-        self.end.clone()
+        self.remote.clone()
     }
 }
 
@@ -181,14 +182,13 @@ impl AsyncRead for Connection {
         self.check_deadline(context)?;
         // An expired key or certificate closes its streams. The client reconnects, and either proves another key or
         // learns why it is refused.
-        if self.deadline.is_none() && matches!(self.end.presented.principal(), Principal::Unauthenticated(_))
-        {
+        if self.deadline.is_none() && matches!(self.remote.auth.principal(), Principal::Unauthenticated(_)) {
             return Poll::Ready(Err(io::ErrorKind::PermissionDenied.into()));
         }
         let filled = buffer.filled().len();
         let read = Pin::new(&mut self.wire).poll_read(context, buffer);
         if filled < buffer.filled().len() {
-            self.liveness.received();
+            self.liveness.record_activity();
         }
         read
     }

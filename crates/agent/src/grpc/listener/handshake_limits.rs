@@ -41,7 +41,7 @@ impl HandshakeLimits {
         let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
         let outside_fleet =
             counts.iter().filter(|((is_host, _), _)| !is_host).map(|(_, count)| count).sum::<usize>();
-        if !is_host && MAX_TOTAL <= outside_fleet {
+        if !is_host && outside_fleet >= MAX_TOTAL {
             return None;
         }
         let count = counts.entry(key).or_default();
@@ -56,7 +56,7 @@ impl HandshakeLimits {
     /// Rate-limits the log lines about refused callers.
     pub(crate) fn should_log(&self) -> bool {
         let mut last_logged = self.last_logged.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_due = last_logged.is_none_or(|last| LOG_INTERVAL <= last.elapsed());
+        let is_due = last_logged.is_none_or(|last| last.elapsed() >= LOG_INTERVAL);
         if is_due {
             *last_logged = Some(Instant::now());
         }

@@ -1,8 +1,9 @@
 //! Detects that the remote end of a connection is gone.
 //!
-//! The server pings every connection, and one that stays silent is closed. The exception is a connection that carries an
-//! operator's command: its client may only be suspended, so it stays open for as long as the client's kernel responds.
-//! HTTP/2's own ping timeout cannot make that exception, because it applies to the whole server.
+//! The server pings every connection, and closes those that stay silent. The exception is a connection that carries an
+//! operator's `run` command: its client may merely be suspended (Ctrl-Z), so the connection stays open for as long as
+//! the client's kernel responds. HTTP/2's own ping timeout cannot make that exception, because it applies to the whole
+//! server.
 
 use std::{
     io,
@@ -26,10 +27,10 @@ use tracing::debug;
 
 /// The silence after which the server sends a ping, and also the time to answer it.
 pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(5);
-/// A machine is gone after this many unanswered TCP packets in a row. Retransmissions take about 25 s to reach it.
+/// The remote machine counts as gone after this many unanswered TCP packets in a row, or about 25 s of retransmissions.
 const UNANSWERED_LIMIT: u32 = 7;
 
-/// Makes the kernel probe an idle connection. The server sends no further ping while one is unanswered.
+/// Makes the kernel probe an idle connection. HTTP/2 pings are not enough, because they stop while one is unanswered.
 ///
 /// `TCP_USER_TIMEOUT` is not set, because it also closes a connection whose suspended client has a full buffer.
 pub(super) fn enable_tcp_keepalive(stream: &TcpStream) -> io::Result<()> {
@@ -45,7 +46,8 @@ pub(super) fn enable_tcp_keepalive(stream: &TcpStream) -> io::Result<()> {
 pub(crate) struct Suspendable(Arc<AtomicBool>);
 
 impl Suspendable {
-    /// Lasts as long as the connection, because a command's last output and result may be waiting for the client.
+    /// Allows the client to be suspended for the rest of the connection. This is not undone when the command ends,
+    /// because the client may still have to read its last output and result.
     pub(crate) fn allow(&self) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -55,13 +57,14 @@ impl Suspendable {
     }
 }
 
-/// The silence of one connection.
+/// Tracks how long one connection has been silent.
 pub(super) struct Liveness {
     suspendable: Suspendable,
     tcp: TcpConnectInfo,
     /// `None` until the first bytes arrive, because pings only start after the HTTP/2 handshake.
     timer: Option<Pin<Box<Sleep>>>,
-    /// Counted instead of measured, so that a pause of this process does not count against the remote end.
+    /// The number of ping intervals without incoming data. Counting ticks instead of measuring time ensures that a
+    /// pause of this process is not blamed on the remote end.
     silent_intervals: u32,
     /// Asks the kernel whether the remote machine is gone.
     lookup: Option<JoinHandle<bool>>,
@@ -73,7 +76,7 @@ impl Liveness {
     }
 
     /// Records that bytes have arrived.
-    pub(super) fn received(&mut self) {
+    pub(super) fn record_activity(&mut self) {
         (self.silent_intervals, self.lookup) = (0, None);
         let timer = self.timer.get_or_insert_with(|| Box::pin(sleep(PING_INTERVAL)));
         timer.as_mut().reset(Instant::now() + PING_INTERVAL);
@@ -85,19 +88,18 @@ impl Liveness {
         while timer.as_mut().poll(context).is_ready() {
             timer.as_mut().reset(Instant::now() + PING_INTERVAL);
             self.silent_intervals = self.silent_intervals.saturating_add(1);
-            if 1 < self.silent_intervals
+            if self.silent_intervals > 1
                 && self.suspendable.is_allowed()
-                && let Some((ours, theirs)) = self.tcp.local_addr.zip(self.tcp.remote_addr)
+                && let Some((local, peer)) = self.tcp.local_addr.zip(self.tcp.remote_addr)
             {
-                let is_gone =
-                    move || Some(UNANSWERED_LIMIT) <= host::checks::unanswered_packets(ours, theirs);
+                let is_gone = move || Some(UNANSWERED_LIMIT) <= host::checks::unanswered_packets(local, peer);
                 self.lookup.get_or_insert_with(|| tokio::task::spawn_blocking(is_gone));
             }
         }
-        let mut is_gone = 1 < self.silent_intervals && !self.suspendable.is_allowed();
-        if let Some(Poll::Ready(found)) = self.lookup.as_mut().map(|it| Pin::new(it).poll(context)) {
+        let mut is_gone = self.silent_intervals > 1 && !self.suspendable.is_allowed();
+        if let Some(Poll::Ready(result)) = self.lookup.as_mut().map(|it| Pin::new(it).poll(context)) {
             self.lookup = None;
-            is_gone |= found.unwrap_or(false);
+            is_gone |= result.unwrap_or(false);
         }
         if is_gone {
             debug!(address = ?self.tcp.remote_addr, "closing a connection that does not respond");
@@ -118,7 +120,7 @@ mod tests {
     fn connected(suspendable: &Suspendable) -> Liveness {
         let tcp = TcpConnectInfo { local_addr: None, remote_addr: None };
         let mut liveness = Liveness::new(suspendable.clone(), tcp);
-        liveness.received();
+        liveness.record_activity();
         liveness
     }
 
@@ -131,7 +133,7 @@ mod tests {
     async fn silent_connection_closes_after_ping_timeout() {
         let mut liveness = connected(&Suspendable::default());
         assert!(!closes_within(&mut liveness, 9).await);
-        liveness.received();
+        liveness.record_activity();
         // This process is paused, and sends its ping only afterwards.
         advance(Duration::from_secs(60)).await;
         assert!(!closes_within(&mut liveness, 4).await);

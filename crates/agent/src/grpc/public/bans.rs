@@ -2,7 +2,7 @@
 //! `auth::signed_calls` and the `tls` crate.
 
 use api::{Call, Stale, refusal, v1};
-use model::fleet::{Ban, Banned, Fleet, Operator, Rollout};
+use model::fleet::{Ban, BanRecord, Fleet, Operator, Rollout};
 use tonic::Status;
 
 use super::{
@@ -13,8 +13,8 @@ use super::{
 impl Dispatcher {
     /// Refuses a ban that a plaintext connection could bypass.
     pub(crate) async fn check_enforceable(&self, ban: &Ban) -> Result<(), Status> {
-        let refused = |why: String, next| {
-            Err(refusal::rejected(format!("the ban would have no effect: {why}"), Some(next)))
+        let refused = |why: String, hint| {
+            Err(refusal::rejected(format!("the ban would have no effect: {why}"), Some(hint)))
         };
         let Some(trust) = &self.context().trust else {
             return refused(
@@ -67,7 +67,7 @@ impl Dispatcher {
         .await
     }
 
-    fn describe(&self, fleet: &Fleet, ban: &Ban, record: &Banned) -> v1::Ban {
+    fn describe(&self, fleet: &Fleet, ban: &Ban, record: &BanRecord) -> v1::Ban {
         let (kind, name, note) = match ban {
             Ban::Person(name) => {
                 let role =
@@ -109,13 +109,14 @@ fn pending(fleet: &Fleet, person: &str) -> Vec<String> {
     for (name, service) in &fleet.services {
         for rollout in [service.active(), service.next()].into_iter().flatten() {
             let remedy = match rollout {
-                _ if rollout.goes_back() => "it is a rollback".to_owned(),
+                _ if rollout.is_rollback() => "it is a rollback".to_owned(),
                 _ if service.next == Some(rollout.id) => {
                     "it is queued, and a newer push replaces it".to_owned()
                 }
                 _ => format!("to stop it: `deployinator abort --service {name}`"),
             };
-            let (id, actions) = (rollout.id, actions_in(rollout, is_theirs).join(", "));
+            let id = rollout.id;
+            let actions = actions_in(rollout, is_theirs).join(", ");
             lines.extend((!actions.is_empty()).then(|| format!("{id} of {name}: {actions}; {remedy}")));
             if rollout.paused.as_ref().is_some_and(is_theirs) {
                 lines.push(format!(
@@ -126,13 +127,13 @@ fn pending(fleet: &Fleet, person: &str) -> Vec<String> {
         if service.stopped.as_ref().is_some_and(is_theirs) {
             lines.push(format!("stopped {name}; to end that: `deployinator start {name}`"));
         }
-        for (host, here) in fleet.declaring(name) {
-            if here.parked.as_ref().is_some_and(is_theirs) {
+        for (host, host_service) in fleet.hosts_declaring(name) {
+            if host_service.parked.as_ref().is_some_and(is_theirs) {
                 lines.push(format!(
                     "drained {host}; to end that: `deployinator hosts admit {host} --service {name}`"
                 ));
             }
-            if here.excluded.as_ref().is_some_and(is_theirs) {
+            if host_service.excluded.as_ref().is_some_and(is_theirs) {
                 lines.push(format!(
                     "excluded {host}; to end that: `deployinator hosts include {host} --service {name}`"
                 ));

@@ -15,7 +15,7 @@ use api::{
 };
 use model::{
     Revision, Role,
-    fleet::{Act, Caller, Operator, Refusal, Reply, Request as FleetRequest},
+    fleet::{Caller, Mutation, Operator, Refusal, Reply, Request as FleetRequest},
     key::KeyId,
 };
 use tonic::{Request, Response, Status};
@@ -27,7 +27,7 @@ use crate::{
     grpc::{
         auth::{
             audit::{Audit, Subject},
-            principal::{Presented, Principal, RemoteEnd},
+            principal::{PeerAuth, Principal, RemoteEnd},
             recorded_caller, scope, signed_calls,
         },
         backend::Backend,
@@ -79,7 +79,7 @@ impl<M> Incoming<M> {
     }
 
     /// Replaces the message.
-    pub(crate) fn with<T>(self, message: T) -> Incoming<T> {
+    pub(crate) fn with_message<T>(self, message: T) -> Incoming<T> {
         let Ok(incoming) = self.try_map(|_| Ok::<_, std::convert::Infallible>(message));
         incoming
     }
@@ -94,7 +94,7 @@ impl<M> Incoming<M> {
 
     /// Redacts tokens in a response, unless it goes to another agent, which may need the full URL.
     pub(crate) fn redactor<R: Texts>(&self) -> impl Fn(R) -> R + use<M, R> {
-        let is_for_agent = self.forwarded != Forwarded::Not
+        let is_for_agent = self.forwarded != Forwarded::Direct
             && matches!(self.principal, Principal::Host(_) | Principal::Plaintext | Principal::Anyone);
         move |mut response| {
             if !is_for_agent {
@@ -164,9 +164,9 @@ impl Dispatcher {
         service: fn(&M) -> Option<&str>,
         handler: impl FnOnce(Incoming<M>) -> F,
     ) -> Result<Response<R>, Status> {
-        let (incoming, proven) = self.identify(call, request);
+        let (incoming, verified) = self.identify(call, request);
         let audit = incoming.audit.clone();
-        let result = match proven.and_then(|()| check_role(&incoming, service(&incoming.message))) {
+        let result = match verified.and_then(|()| check_role(&incoming, service(&incoming.message))) {
             Ok(()) => handler(incoming).await,
             Err(refusal) => Err(refusal),
         };
@@ -176,18 +176,21 @@ impl Dispatcher {
 
     /// Identifies the caller. A forwarded call that needs more than the viewer role fails unless its caller signed it.
     fn identify<M>(&self, call: Call, request: Request<M>) -> (Incoming<M>, Result<(), Status>) {
-        let (mut principal, forwarded, rules) =
-            (Principal::of(&request), Forwarded::of(&request), call.rules());
+        let mut principal = Principal::of(&request);
+        let forwarded = Forwarded::of(&request);
+        let rules = call.rules();
         let mut subject =
-            recorded_caller::of(request.extensions(), Some(&self.context().settings.agent.host));
-        let (mut warrant, mut signed, mut proven) = (warrant::of(request.metadata()), None, Ok(()));
-        let is_forwarded = forwarded != Forwarded::Not
+            recorded_caller::from_extensions(request.extensions(), Some(&self.context().settings.agent.host));
+        let mut warrant = warrant::from_metadata(request.metadata());
+        let mut signed = None;
+        let mut verified = Ok(());
+        let is_forwarded = forwarded != Forwarded::Direct
             && call.is_forwarded()
             && matches!(principal, Principal::Host(_) | Principal::Plaintext);
         if is_forwarded && call.is_signed() {
             let fleet =
                 self.backend.handle.get().map(|membership| membership.link.node().state().borrow().clone());
-            proven = signed_calls::forwarded(
+            verified = signed_calls::verify_forwarded(
                 self.context(),
                 &fleet.unwrap_or_default(),
                 call,
@@ -196,7 +199,7 @@ impl Dispatcher {
             )
             .map(|(call, person)| {
                 subject = Subject {
-                    caller: Caller::new(person.known_by, &person.name),
+                    caller: Caller::new(person.auth_method, &person.name),
                     identity: person.identity.clone(),
                     key: Some(call.key),
                 };
@@ -204,13 +207,14 @@ impl Dispatcher {
             });
         } else {
             warrant = match request.extensions().get() {
-                Some(RemoteEnd { presented: Presented::Certificate(shown, _), .. }) => {
-                    warrant.map(|signed| Warrant { certificates: shown.chain(), ..signed })
+                Some(RemoteEnd { auth: PeerAuth::Certificate(certificate, _), .. }) => {
+                    warrant.map(|signed| Warrant { certificates: certificate.chain(), ..signed })
                 }
                 _ => None,
             };
         }
-        let (caller, key) = (subject.caller.clone(), subject.key);
+        let caller = subject.caller.clone();
+        let key = subject.key;
         let audit = Audit::new(rules.name, subject, Role::Viewer < rules.role);
         (
             Incoming {
@@ -224,42 +228,41 @@ impl Dispatcher {
                 audit,
                 message: request.into_inner(),
             },
-            proven,
+            verified,
         )
     }
 
-    /// Proposes the caller's act, and audits the result.
-    pub(crate) async fn execute(&self, incoming: Incoming<Act>) -> Result<(Revision, Reply), Status> {
+    /// Proposes the caller's mutation, and audits the result.
+    pub(crate) async fn execute(&self, incoming: Incoming<Mutation>) -> Result<(Revision, Reply), Status> {
         incoming.check_reason(incoming.message.by().map_or("", |by| &by.reason))?;
         let Incoming { caller, principal, warrant, audit, message, .. } = incoming;
-        let act = scope::with_rights(message.with_default_caller(|| caller), |service| {
+        let mutation = scope::with_rights(message.with_default_caller(|| caller), |service| {
             principal.is_operator_of(service)
         });
         let dispatcher = self.clone();
         // A separate task, so that a caller cannot avoid the audit trail by disconnecting.
         let task = tokio::spawn(async move {
-            let result = match dispatcher.check_root(&principal, &act) {
-                Ok(()) => dispatcher.propose(act.clone(), warrant.as_ref()).await,
+            let result = match dispatcher.check_root(&principal, &mutation) {
+                Ok(()) => dispatcher.propose(mutation.clone(), warrant.as_ref()).await,
                 Err(refusal) => Err(refusal),
             };
-            audit.finish(Some(&act), &result);
+            audit.finish(Some(&mutation), &result);
             result
         });
         task.await.map_err(|error| Status::internal(error.to_string()))?
     }
 
-    /// Root on the Unix socket may drain and admit its own host, and may lift a ban on a voter.
-    fn check_root(&self, principal: &Principal, act: &Act) -> Result<(), Status> {
+    /// Restricts root on the Unix socket: it may drain and admit its own host and, if that host is a voter, lift bans.
+    fn check_root(&self, principal: &Principal, mutation: &Mutation) -> Result<(), Status> {
         let this_host = &self.context().settings.agent.host;
-        match act {
+        match mutation {
             _ if !matches!(principal, Principal::Root { .. }) => Ok(()),
-            Act::Ask { request: FleetRequest::Drain { host } | FleetRequest::Admit { host }, .. }
-                if host == this_host =>
-            {
-                Ok(())
-            }
-            Act::LiftBan { .. } if self.membership()?.link.voter_hosts().contains(this_host) => Ok(()),
-            Act::LiftBan { .. } => {
+            Mutation::Request {
+                request: FleetRequest::Drain { host } | FleetRequest::Admit { host },
+                ..
+            } if host == this_host => Ok(()),
+            Mutation::LiftBan { .. } if self.membership()?.link.voter_hosts().contains(this_host) => Ok(()),
+            Mutation::LiftBan { .. } => {
                 let text = format!("root may lift a ban only on a voter, and {this_host} is not a voter");
                 Err(refusal::rejected(text, Some("`deployinator cluster show` lists the voters")))
             }
@@ -270,7 +273,8 @@ impl Dispatcher {
     /// Builds a call that this agent makes on its own behalf.
     pub(crate) fn internal_call<M>(&self, call: Call, message: M) -> Incoming<M> {
         let host = &self.context().settings.agent.host;
-        let (caller, principal) = (Caller::agent(host), Principal::Host(host.clone()));
+        let caller = Caller::agent(host);
+        let principal = Principal::Host(host.clone());
         let audit = Audit::new(
             call.rules().name,
             Subject { caller: caller.clone(), identity: String::new(), key: None },
@@ -283,21 +287,26 @@ impl Dispatcher {
             key: None,
             warrant: None,
             signed: None,
-            forwarded: Forwarded::Not,
+            forwarded: Forwarded::Direct,
             audit,
             message,
         }
     }
 
-    /// Proposes an act. An error says why it failed, or that it may still take effect.
+    /// Proposes a mutation. An error says why it failed, or that it may still take effect.
     pub(crate) async fn propose(
         &self,
-        act: Act,
+        mutation: Mutation,
         warrant: Option<&Warrant>,
     ) -> Result<(Revision, Reply), Status> {
         let membership = self.membership()?;
-        let service = if let Act::Ask { service, .. } = &act { Some(service.clone()) } else { None };
-        match membership.link.submit_for(&membership.link.command(act), warrant, PROPOSAL_TIMEOUT).await {
+        let service =
+            if let Mutation::Request { service, .. } = &mutation { Some(service.clone()) } else { None };
+        match membership
+            .link
+            .submit_with_warrant(&membership.link.command(mutation), warrant, PROPOSAL_TIMEOUT)
+            .await
+        {
             Ok((_, Reply::Refused(refused @ Refusal::NotAllowed(_)))) if warrant.is_none() => {
                 let refused = refusal::refused(&refused);
                 Err(membership
@@ -323,7 +332,9 @@ fn check_role<M>(incoming: &Incoming<M>, service: Option<&str>) -> Result<(), St
     let Incoming { call, principal, forwarded, .. } = incoming;
     match principal {
         // While a fleet switches to TLS, its older agents forward the queries that any host may make.
-        Principal::Plaintext if *forwarded != Forwarded::Not && call.is_forwarded() && !call.is_signed() => {
+        Principal::Plaintext
+            if *forwarded != Forwarded::Direct && call.is_forwarded() && !call.is_signed() =>
+        {
             Ok(())
         }
         // `check_root` checks the request itself.

@@ -1,4 +1,5 @@
-//! Warns of the persistent folders with data that a push or a rollback would leave behind. Hosts are asked only if a name is dropped.
+//! Warns if a push or a rollback stops listing a persistent folder that contains data. Hosts are asked about their data
+//! only if the new release drops such a folder.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,22 +17,22 @@ use tokio::time::{Instant, timeout_at};
 use super::dispatch::Dispatcher;
 use crate::cluster::link::{Link, VERSION};
 
-/// A host that takes longer counts as having data.
+/// Timeout for querying the hosts. A host that does not answer in time gets a warning, because it may have data.
 const TIMEOUT: Duration = Duration::from_secs(3);
 const CONCURRENT_CALLS: usize = 32;
 
 impl Dispatcher {
     pub(super) async fn data_warnings_of(&self, service: &ServiceName, release: &Release) -> Vec<String> {
-        // Without a status there is no leader, and the request fails too.
+        // An empty status means that there is no leader. No warning is needed then, because the request itself fails.
         let status = self.status_before_proposal(Some(service)).await;
         match (self.membership(), status.services.into_iter().next()) {
-            (Ok(membership), Some(status)) => of_service(&membership.link, service, status, release).await,
+            (Ok(membership), Some(status)) => warnings_for(&membership.link, service, status, release).await,
             _ => Vec::new(),
         }
     }
 }
 
-pub(super) async fn of_service(
+pub(super) async fn warnings_for(
     link: &Link,
     service: &ServiceName,
     status: v1::ServiceStatus,
@@ -62,14 +63,14 @@ pub(super) async fn of_service(
         after,
     };
     let deadline = Instant::now() + TIMEOUT;
-    let ask = |host: v1::HostStatus| async move {
+    let query_host = |host: v1::HostStatus| async move {
         let call =
             async { link.client(host.address.parse().ok()?).dropped_folders(request.clone()).await.ok() };
         let answer = timeout_at(deadline, call).await.ok().flatten();
         (host.host, answer.map(|answer| answer.into_inner().folders))
     };
     let answers: BTreeMap<_, _> =
-        stream::iter(status.hosts).map(ask).buffer_unordered(CONCURRENT_CALLS).collect().await;
+        stream::iter(status.hosts).map(query_host).buffer_unordered(CONCURRENT_CALLS).collect().await;
     let mut hosts: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (host, folders) in answers {
         let texts = match folders {
@@ -86,7 +87,7 @@ pub(super) async fn of_service(
         definition.container
             || definition.writable.iter().any(|folder| host::data::overlaps(folder, Path::new(name)))
     };
-    let moved = dropped.iter().filter(is_writable).filter(|_| !hosts.is_empty()).map(|name| {
+    let writable_warnings = dropped.iter().filter(is_writable).filter(|_| !hosts.is_empty()).map(|name| {
         if definition.container {
             return format!("with container = {{}}, {service} loses what it writes to {name} at each start");
         }
@@ -98,7 +99,7 @@ pub(super) async fn of_service(
     hosts
         .iter()
         .map(|(text, hosts)| format!("{}: {text}", list(hosts)))
-        .chain(moved)
+        .chain(writable_warnings)
         .chain(unshared)
         .collect()
 }
@@ -116,7 +117,7 @@ fn unshared_warning(service: &ServiceName, old: &Release) -> Option<String> {
 fn describe(service: &ServiceName, folder: &v1::DroppedFolder) -> String {
     let v1::DroppedFolder { name, path, successor, successor_exists } = folder;
     let quote = |path: &str| format!("'{}'", path.replace('\'', r"'\''"));
-    let other_way = match successor {
+    let alternative = match successor {
         Some(new) if *successor_exists => {
             format!(
                 ". The release uses {new}, which exists too; folders are never merged, so copy the files that it needs"
@@ -131,20 +132,20 @@ fn describe(service: &ServiceName, folder: &v1::DroppedFolder) -> String {
     };
     format!(
         "{service} will no longer see the data of its persistent folder {name}, which stays in {path}. To go on using it, \
-         keep {name} under persistent{other_way}"
+         keep {name} under persistent{alternative}"
     )
 }
 
-/// This host's answer. Blocks.
-pub(crate) fn of_this_host(
+/// Lists the dropped folders that have data on this host. Performs blocking I/O.
+pub(crate) fn list_local(
     state: &Path,
     service: &ServiceName,
     request: &v1::DroppedFoldersRequest,
 ) -> v1::DroppedFoldersResponse {
     let paths = |names: &[String]| names.iter().map(PathBuf::from).collect::<Vec<_>>();
-    let own = Data::of(state, service);
-    let dropped =
-        [own.shared(), own].map(|data| data.dropped(&paths(&request.before), &paths(&request.after)));
+    let own_data = Data::of(state, service);
+    let dropped = [own_data.shared(), own_data]
+        .map(|data| data.dropped(&paths(&request.before), &paths(&request.after)));
     let folders = dropped.into_iter().flatten().map(|folder| v1::DroppedFolder {
         name: text(&folder.name),
         path: text(&folder.path),

@@ -8,9 +8,9 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 use api::{Push, Stale, reasons, refusal, v1};
 use model::{
     HostId, Release, Revision, ServiceName,
-    fleet::{Act, Command, Fleet, Refusal, Reply},
+    fleet::{Command, Fleet, Mutation, Refusal, Reply},
     planner::{
-        Hold, TimedHold, Why,
+        Hold, HoldReason, TimedHold,
         preview::{self, End, Preview, preview_each},
     },
     time::WallTime,
@@ -24,9 +24,9 @@ use super::{
     routing::Client,
 };
 use crate::{
-    cluster::leadership::View,
+    cluster::leadership::LeaderView,
     grpc::auth::{principal::Principal, scope},
-    leader::gates::sight_window,
+    leader::gates::read_window,
     membership::handle::Membership,
     status::{Source, jobs, system::without_previous_apply},
 };
@@ -42,13 +42,13 @@ pub(crate) async fn push(
     let push = Push::try_from(incoming.message.clone())?;
     incoming.check_scope(&scope::of_push(&push.options.also, push.policy.as_ref()))?;
     dispatcher.check_pushed_policy(&push).await?;
-    let is_direct = incoming.forwarded == Forwarded::Not;
+    let is_direct = incoming.forwarded == Forwarded::Direct;
     let release = match incoming.message.release.clone().filter(|_| !is_direct) {
         Some(resolved) => Release::try_from(resolved)?,
         None => dispatcher.resolve_release(&incoming, &push).await?,
     };
     // An older leader would drop the fields that it does not know, and simulate another push.
-    dispatcher.check_readable(&push.clone().into_act(release.clone())).await?;
+    dispatcher.check_readable(&push.clone().into_mutation(release.clone())).await?;
     let warnings =
         if is_direct { dispatcher.check_on_hosts(&push, &release).await? } else { Warnings::default() };
     let is_system = push.service.is_system();
@@ -77,36 +77,38 @@ pub(crate) async fn push(
     first.warnings.extend(warnings.all());
     first.data_warnings = warnings.data;
     let also = std::mem::take(&mut first.also);
-    let each = [first].into_iter().chain(also).zip(obstacles);
-    Ok(combine(each.map(|(preview, obstacle)| with_obstacles(preview, obstacle)).collect()))
+    let previews = [first].into_iter().chain(also).zip(obstacles);
+    Ok(combine(previews.map(|(preview, obstacle)| with_obstacles(preview, obstacle)).collect()))
 }
 
-/// The simulation pushes as an operator, so the caller's own request is tried on a copy of the fleet first.
+/// Checks that the caller may make this push, by applying it to a copy of the fleet. The simulation would not detect
+/// missing rights, because it always pushes as an operator.
 fn check_rights(
     membership: &Membership,
     caller: &Principal,
     push: &Push,
     release: &Release,
 ) -> Result<(), Status> {
-    let act = scope::with_rights(push.clone().into_act(release.clone()), |it| caller.is_operator_of(it));
+    let mutation =
+        scope::with_rights(push.clone().into_mutation(release.clone()), |it| caller.is_operator_of(it));
     let fleet = membership.link.node().state().borrow().clone();
-    try_act(&fleet, act).map_err(|refused| refusal::refused_for_service(&push.service, &refused))
+    try_mutation(&fleet, mutation).map_err(|refused| refusal::refused_for_service(&push.service, &refused))
 }
 
-/// Applies the act to a copy of the fleet.
-pub(super) fn try_act(fleet: &Fleet, act: Act) -> Result<(), Refusal> {
+/// Applies the mutation to a copy of the fleet.
+pub(super) fn try_mutation(fleet: &Fleet, mutation: Mutation) -> Result<(), Refusal> {
     let mut fleet = fleet.clone();
-    let command = Command { proposer: "preview".into(), sequence: 1, at: WallTime::default(), act };
+    let command = Command { proposer: "preview".into(), sequence: 1, at: WallTime::default(), mutation };
     match fleet.apply(Revision(fleet.revision.0 + 1), &command) {
         Reply::Refused(refused) => Err(refused),
         _ => Ok(()),
     }
 }
 
-/// The services of a push complete together, so one that is blocked blocks all.
+/// Merges the previews of a push's services. They complete together, so if one is blocked, all are marked as blocked.
 fn combine(mut previews: Vec<v1::PreviewPushResponse>) -> v1::PreviewPushResponse {
     if previews.iter().any(|preview| preview.end() == v1::PreviewEnd::Held) {
-        previews.iter_mut().for_each(|preview| preview.ends(&End::Held));
+        previews.iter_mut().for_each(|preview| preview.fill_outcome(&End::Held));
     }
     let mut previews = previews.into_iter();
     let first = previews.next().unwrap_or_default();
@@ -123,7 +125,7 @@ async fn simulate(
     membership: &Membership,
     push: Push,
     release: Release,
-    view: &View,
+    view: &LeaderView,
 ) -> Result<v1::PreviewPushResponse, Status> {
     let (mut sightings, now) = dispatcher.context().leadership.sightings().ok_or_else(lost_leadership)?;
     let fleet = membership.link.node().state().borrow().clone();
@@ -134,7 +136,7 @@ async fn simulate(
         let Push { service, policy, options, .. } = &push;
         // The leader has readings only for the windows of stored policies, so add those of the pushed policy.
         for window in policy.iter().flat_map(|it| &it.gates).filter_map(|gate| gate.window.as_ref()) {
-            sightings.record_window(window, sight_window(window), now);
+            sightings.record_window(window, read_window(window), now);
         }
         let push = preview::Push { service, release: &release, policy: policy.as_ref(), options };
         preview_each(&snapshot, &sightings, now, push)
@@ -144,8 +146,8 @@ async fn simulate(
         Ok(Err(refused)) => return Err(refusal::refused_for_service(&service, &refused)),
         Err(error) => return Err(Status::internal(format!("cannot simulate the push: {error}"))),
     };
-    let each = simulated.into_iter().map(|it| describe(it, membership.link.host(), &fleet, view, beside));
-    Ok(combine(each.collect()))
+    let previews = simulated.into_iter().map(|it| describe(it, membership.link.host(), &fleet, view, beside));
+    Ok(combine(previews.collect()))
 }
 
 /// Adds the hosts' status reports to the preview of one service.
@@ -153,12 +155,12 @@ fn describe(
     simulated: Preview,
     leader: &HostId,
     fleet: &Fleet,
-    view: &View,
+    view: &LeaderView,
     beside: bool,
 ) -> v1::PreviewPushResponse {
-    let service = simulated.ahead.service.clone();
+    let service = simulated.forecast.service.clone();
     let completed = fleet.services.get(&service).and_then(|known| known.last_completed());
-    let release = &simulated.ahead.release;
+    let release = &simulated.forecast.release;
     let before = completed.cloned().map(v1::Release::from);
     let job_changes = v1::Release::from(release.clone()).job_changes(before.as_ref(), service.as_str());
     let preview = v1::PreviewPushResponse {
@@ -166,22 +168,26 @@ fn describe(
         jobs: jobs::preview(fleet, &service, release),
         answered_by: leader.to_string(),
         revision: fleet.revision.0,
-        holds: simulated.holds.into_iter().map(hold).collect(),
+        holds: simulated.holds.into_iter().map(to_api_hold).collect(),
         gates: simulated.gates.into_iter().map(Into::into).collect(),
         warnings: simulated.warnings.iter().map(ToString::to_string).collect(),
         troubles: reasons(host_problems(view, &service)),
         no_previous_apply: without_previous_apply(fleet, &service),
-        ..simulated.ahead.into()
+        ..simulated.forecast.into()
     };
     let takes_part = |host: &HostId| {
-        let on_host = fleet.hosts.get(host).and_then(|known| known.services.get(&service));
-        on_host.is_some_and(|on_host| on_host.excluded.is_none() && on_host.parked.is_none())
+        let host_service = fleet.hosts.get(host).and_then(|known| known.services.get(&service));
+        host_service
+            .is_some_and(|host_service| host_service.excluded.is_none() && host_service.parked.is_none())
     };
     let obstacles = view.hosts.iter().filter(|(host, _)| takes_part(host));
-    let obstacles = obstacles.filter_map(|(host, (_, seen))| {
-        let seen = seen.get(&service)?;
+    let obstacles = obstacles.filter_map(|(host, (_, reports))| {
+        let report = reports.get(&service)?;
         let must_overlap = beside && !fleet.falls_back(host, &service);
-        Some((host.clone(), seen.obstacle.clone().or(seen.obstacle_beside.clone().filter(|_| must_overlap))?))
+        Some((
+            host.clone(),
+            report.obstacle.clone().or(report.obstacle_beside.clone().filter(|_| must_overlap))?,
+        ))
     });
     with_obstacles(preview, obstacles)
 }
@@ -194,7 +200,9 @@ async fn local_obstacle(
     release: &Release,
 ) -> Option<(HostId, String)> {
     let settings = dispatcher.context().settings.clone();
-    let (service, root, release) = (service.clone(), PathBuf::from(&release.source), release.clone());
+    let service = service.clone();
+    let root = PathBuf::from(&release.source);
+    let release = release.clone();
     let host = settings.agent.host.clone();
     let check = move || host::checks::service::obstacle(&settings, &service, &root, &release);
     Some((host, tokio::task::spawn_blocking(check).await.ok()??))
@@ -213,8 +221,8 @@ fn with_obstacles(
         if preview.left_out.iter().any(|left_out| left_out.host == host.as_str()) {
             continue;
         }
-        let why = Why::Staging { host, trouble: Some(why) };
-        let hold = hold((
+        let why = HoldReason::Staging { host, error: Some(why) };
+        let api_hold = to_api_hold((
             Hold {
                 service: service.clone(),
                 rollout: None,
@@ -225,23 +233,23 @@ fn with_obstacles(
             },
             None,
         ));
-        if !preview.holds.contains(&hold) {
-            preview.holds.insert(0, hold);
+        if !preview.holds.contains(&api_hold) {
+            preview.holds.insert(0, api_hold);
         }
-        preview.ends(&End::Held);
+        preview.fill_outcome(&End::Held);
     }
     preview
 }
 
-fn hold((hold, ends_in): (Hold, Option<Duration>)) -> v1::Hold {
+fn to_api_hold((hold, ends_in): (Hold, Option<Duration>)) -> v1::Hold {
     v1::Hold::from(&TimedHold { hold, lasted: Duration::ZERO, ends_in })
 }
 
 /// Problems that hosts report, such as an unreachable balancer or a failing probe.
-fn host_problems(view: &View, service: &ServiceName) -> Vec<(HostId, String)> {
-    let reported = view.hosts.iter().filter_map(|(host, (_, seen))| {
-        let trouble = seen.get(service)?.trouble.clone()?;
-        Some((host.clone(), trouble))
+fn host_problems(view: &LeaderView, service: &ServiceName) -> Vec<(HostId, String)> {
+    let reported = view.hosts.iter().filter_map(|(host, (_, reports))| {
+        let problem = reports.get(service)?.problem.clone()?;
+        Some((host.clone(), problem))
     });
     reported.collect()
 }

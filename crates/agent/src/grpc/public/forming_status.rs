@@ -12,9 +12,11 @@ use api::v1::{FormRequest, agent_client::AgentClient};
 use futures_util::{StreamExt as _, stream};
 use model::{
     HostId,
-    forming::{self, Answer, Ask, FormingHold, Identity, Question, Said, StateUuid},
+    forming::{
+        self, FormingHold, Identity, RequestBody, RequestMessage, ResponseBody, ResponseMessage, StateUuid,
+    },
 };
-use ports::{ListedState, fault::Chain, inventory::Listed};
+use ports::{ListedState, fault::Chain, inventory::ListedHost};
 use tokio::{
     net::{TcpSocket, TcpStream},
     sync::Semaphore,
@@ -36,7 +38,7 @@ const TOTAL_TIMEOUT: Duration = Duration::from_secs(4);
 const MAX_CONCURRENT_QUERIES: usize = 128;
 /// Limits how many hosts' problems are listed, because an error message has a size limit.
 const MAX_PROBLEMS_SHOWN: usize = 20;
-/// Allows one diagnosis at a time. Concurrent callers get only the agent's own forming holds.
+/// Allows one diagnosis at a time. Concurrent callers get only the reasons for waiting that this agent already knows.
 static DIAGNOSIS_LOCK: Semaphore = Semaphore::const_new(1);
 
 /// The result of querying one host.
@@ -52,7 +54,8 @@ enum Finding {
 
 /// Explains, host by host, why the cluster has not formed.
 pub(crate) async fn not_formed(backend: &Backend) -> Status {
-    let (context, holds) = (backend.handle.context(), backend.forming.borrow().clone());
+    let context = backend.handle.context();
+    let holds = backend.forming.borrow().clone();
     let Ok(_permit) = DIAGNOSIS_LOCK.try_acquire() else { return refusals::not_formed(&holds) };
     let deadline = Instant::now() + TOTAL_TIMEOUT;
     let listed = match timeout_at(deadline, context.inventory.list()).await {
@@ -65,47 +68,49 @@ pub(crate) async fn not_formed(backend: &Backend) -> Status {
             );
         }
     };
-    let live: Vec<Listed> = listed.into_iter().filter(|host| host.state != ListedState::Terminated).collect();
+    let live: Vec<ListedHost> =
+        listed.into_iter().filter(|host| host.state != ListedState::Terminated).collect();
     let names: BTreeSet<String> = live.iter().map(|host| host.host.to_string()).collect();
     let me = &context.settings.agent.host;
-    let others: Vec<&Listed> = live.iter().filter(|host| host.host != *me).collect();
+    let others: Vec<&ListedHost> = live.iter().filter(|host| host.host != *me).collect();
     let mut findings = BTreeMap::new();
     let names = &names;
-    let questions: Vec<(HostId, SocketAddr)> =
+    let targets: Vec<(HostId, SocketAddr)> =
         others.iter().map(|host| (host.host.clone(), host.address)).collect();
     let query = |(host, address): (HostId, SocketAddr)| async move {
-        let found = query(context, &host, address, names).await;
-        (host, found)
+        let finding = query(context, &host, address, names).await;
+        (host, finding)
     };
-    let mut pending = stream::iter(questions).map(query).buffer_unordered(MAX_CONCURRENT_QUERIES);
-    while let Ok(Some((host, found))) = timeout_at(deadline, pending.next()).await {
-        findings.insert(host, found);
+    let mut pending = stream::iter(targets).map(query).buffer_unordered(MAX_CONCURRENT_QUERIES);
+    while let Ok(Some((host, finding))) = timeout_at(deadline, pending.next()).await {
+        findings.insert(host, finding);
     }
-    let late = || Finding::Failed("did not answer in time".into());
-    let row =
-        |host: &&Listed| (host.host.clone(), host.address, findings.remove(&host.host).unwrap_or_else(late));
-    let mut found: Vec<_> = others.iter().map(row).collect();
-    found.sort_by(|one, other| one.0.cmp(&other.0));
-    refusals::not_formed_because(&holds, &summary(me, &found, &holds))
+    let timed_out = || Finding::Failed("did not answer in time".into());
+    let row = |host: &&ListedHost| {
+        (host.host.clone(), host.address, findings.remove(&host.host).unwrap_or_else(timed_out))
+    };
+    let mut rows: Vec<_> = others.iter().map(row).collect();
+    rows.sort_by(|one, other| one.0.cmp(&other.0));
+    refusals::not_formed_because(&holds, &summary(me, &rows, &holds))
 }
 
-fn summary(me: &HostId, found: &[(HostId, SocketAddr, Finding)], holds: &[FormingHold]) -> String {
-    let answering = found.iter().filter(|(_, _, found)| !matches!(found, Finding::Failed(_)));
+fn summary(me: &HostId, rows: &[(HostId, SocketAddr, Finding)], holds: &[FormingHold]) -> String {
+    let answering = rows.iter().filter(|(_, _, finding)| !matches!(finding, Finding::Failed(_)));
     let mut names: Vec<&str> = answering.map(|(host, _, _)| host.as_str()).chain([me.as_str()]).collect();
     names.sort_unstable();
     let mut parts = Vec::new();
-    let mut more = 0;
-    for (host, address, found) in found {
-        match found {
-            Finding::Mismatch(_) | Finding::Failed(_) if parts.len() == MAX_PROBLEMS_SHOWN => more += 1,
+    let mut omitted = 0;
+    for (host, address, finding) in rows {
+        match finding {
+            Finding::Mismatch(_) | Finding::Failed(_) if parts.len() == MAX_PROBLEMS_SHOWN => omitted += 1,
             Finding::Mismatch(problem) | Finding::Failed(problem) => {
                 parts.push(format!("{host} at {address} {problem}"));
             }
             Finding::Ready => {}
         }
     }
-    if 0 < more {
-        parts.push(format!("{more} more hosts have problems"));
+    if omitted > 0 {
+        parts.push(format!("{omitted} more hosts have problems"));
     }
     // Silent hosts are already listed above, in more detail.
     let others = holds.iter().filter(|hold| !matches!(hold, FormingHold::NoAnswer { .. }));
@@ -113,8 +118,8 @@ fn summary(me: &HostId, found: &[(HostId, SocketAddr, Finding)], holds: &[Formin
     parts.push(format!(
         "{} of {} listed hosts answer: {}",
         names.len(),
-        found.len() + 1,
-        forming::some_of(names.iter().copied())
+        rows.len() + 1,
+        forming::abbreviate_names(names.iter().copied())
     ));
     parts.join("; ")
 }
@@ -135,21 +140,21 @@ async fn query(context: &Context, host: &HostId, address: SocketAddr, names: &BT
     }
     let from = Identity {
         host: context.settings.agent.host.clone(),
-        state: StateUuid(context.state.state().as_u128()),
+        state: StateUuid(context.state.uuid().as_u128()),
     };
-    let question = Ask { from, gone: Default::default(), question: Question::Group };
+    let question = RequestMessage { from, gone: Default::default(), question: RequestBody::Group };
     let request = FormRequest {
         version: VERSION,
         name: context.settings.cluster.name.to_string(),
         question: serde_json::to_vec(&question).unwrap_or_default(),
         wants_list: true,
     };
-    let mut client = AgentClient::new(context.connections.to(address));
+    let mut client = AgentClient::new(context.connections.get(address));
     match timeout(HOST_TIMEOUT, client.form(request)).await {
         Ok(Ok(answer)) => {
             let answer = answer.into_inner();
-            match serde_json::from_slice::<Answer>(&answer.answer) {
-                Ok(said) => classify(host, &said, &answer.listed.into_iter().collect(), names),
+            match serde_json::from_slice::<ResponseMessage>(&answer.answer) {
+                Ok(parsed) => classify(host, &parsed, &answer.listed.into_iter().collect(), names),
                 Err(error) => Finding::Failed(format!("sent an invalid response: {error}")),
             }
         }
@@ -173,23 +178,29 @@ async fn connect(from: Option<IpAddr>, to: SocketAddr) -> io::Result<TcpStream> 
 }
 
 /// Classifies a host's response. `theirs` is the host's inventory; it is empty if the inventory is shared and rate-limited.
-fn classify(host: &HostId, answer: &Answer, theirs: &BTreeSet<String>, ours: &BTreeSet<String>) -> Finding {
+fn classify(
+    host: &HostId,
+    answer: &ResponseMessage,
+    theirs: &BTreeSet<String>,
+    ours: &BTreeSet<String>,
+) -> Finding {
     if answer.from.host != *host {
         return Finding::Failed(format!("is {}: correct the inventory", answer.from.host));
     }
-    if let Said::Group { cluster } = &answer.said {
+    if let ResponseBody::Group { cluster } = &answer.body {
         return Finding::Mismatch(format!("is in cluster {cluster}"));
     }
-    let without = |these: &BTreeSet<String>, those: &BTreeSet<String>| {
-        these.difference(those).cloned().collect::<Vec<_>>().join(", ")
+    let without = |left: &BTreeSet<String>, right: &BTreeSet<String>| {
+        left.difference(right).cloned().collect::<Vec<_>>().join(", ")
     };
-    let (missing, more) = (without(ours, theirs), without(theirs, ours));
-    match (missing.is_empty() || theirs.is_empty(), more.is_empty()) {
+    let missing = without(ours, theirs);
+    let extra = without(theirs, ours);
+    match (missing.is_empty() || theirs.is_empty(), extra.is_empty()) {
         (true, true) => Finding::Ready,
         (false, true) => Finding::Mismatch(format!("has a different inventory, without {missing}")),
-        (true, false) => Finding::Mismatch(format!("has a different inventory, with {more}")),
+        (true, false) => Finding::Mismatch(format!("has a different inventory, with {extra}")),
         (false, false) => {
-            Finding::Mismatch(format!("has a different inventory, with {more} and without {missing}"))
+            Finding::Mismatch(format!("has a different inventory, with {extra} and without {missing}"))
         }
     }
 }
@@ -202,27 +213,27 @@ mod tests {
         names.split_whitespace().map(str::to_owned).collect()
     }
 
-    fn answer(host: &str, said: Said) -> Answer {
+    fn answer(host: &str, body: ResponseBody) -> ResponseMessage {
         let from = Identity { host: host.parse().unwrap(), state: StateUuid(1) };
-        Answer { from, gone: Default::default(), said }
+        ResponseMessage { from, gone: Default::default(), body }
     }
 
     #[test]
     fn responses_are_classified() {
-        let free = || Said::NoGroup { round: 0, agreed: None };
-        let group = Said::Group { cluster: "c9".parse().unwrap() };
+        let no_cluster = || ResponseBody::NoGroup { round: 0, agreed: None };
+        let group = ResponseBody::Group { cluster: "c9".parse().unwrap() };
         let other = |problem: &str| Finding::Mismatch(format!("has a different inventory, {problem}"));
-        for (host, said, theirs, expected) in [
-            ("h2", free(), "h1 h2", Finding::Ready),
-            ("h2", free(), "", Finding::Ready),
-            ("h2", free(), "h2", other("without h1")),
-            ("h2", free(), "h1 h2 h3", other("with h3")),
-            ("h2", free(), "h2 h3", other("with h3 and without h1")),
+        for (host, body, theirs, expected) in [
+            ("h2", no_cluster(), "h1 h2", Finding::Ready),
+            ("h2", no_cluster(), "", Finding::Ready),
+            ("h2", no_cluster(), "h2", other("without h1")),
+            ("h2", no_cluster(), "h1 h2 h3", other("with h3")),
+            ("h2", no_cluster(), "h2 h3", other("with h3 and without h1")),
             ("h2", group, "h2", Finding::Mismatch("is in cluster c9".into())),
-            ("h7", free(), "h1 h2", Finding::Failed("is h7: correct the inventory".into())),
+            ("h7", no_cluster(), "h1 h2", Finding::Failed("is h7: correct the inventory".into())),
         ] {
-            let found = classify(&"h2".parse().unwrap(), &answer(host, said), &set(theirs), &set("h1 h2"));
-            assert_eq!(found, expected, "{host} with the list {theirs:?}");
+            let finding = classify(&"h2".parse().unwrap(), &answer(host, body), &set(theirs), &set("h1 h2"));
+            assert_eq!(finding, expected, "{host} with the list {theirs:?}");
         }
     }
 
@@ -230,12 +241,12 @@ mod tests {
     fn summary_lists_unreachable_hosts_first() {
         let host = |name: &str| name.parse::<HostId>().unwrap();
         let at = |last: u8| SocketAddr::from(([10, 0, 0, last], 7100));
-        let found =
+        let rows =
             [(host("h2"), at(2), Finding::Ready), (host("h3"), at(3), Finding::Failed("is off".into()))];
         let silent = FormingHold::NoAnswer { host: host("h3"), since: model::Timestamp(0) };
         let few = FormingHold::WaitingForHosts { listed: 3, needed: 4 };
         assert_eq!(
-            summary(&host("h1"), &found, &[silent, few]),
+            summary(&host("h1"), &rows, &[silent, few]),
             "h3 at 10.0.0.3:7100 is off; 3 of 4 hosts are listed; 2 of 3 listed hosts answer: h1, h2"
         );
     }

@@ -10,7 +10,7 @@ const FORWARDED_KEY: &str = "deployinator-forwarded";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Forwarded {
     /// The call comes directly from a client.
-    Not,
+    Direct,
     /// Only a cluster member may answer.
     ToMember,
     /// Any agent with a replica may answer, however stale, because no other agent did.
@@ -21,20 +21,20 @@ impl Forwarded {
     /// Reads the mark of a request.
     pub(crate) fn of<T>(request: &Request<T>) -> Self {
         match request.metadata().get(FORWARDED_KEY) {
-            None => Self::Not,
+            None => Self::Direct,
             Some(value) if value == "anyone" => Self::ToAnyone,
             Some(_) => Self::ToMember,
         }
     }
 
     /// Builds a request with this mark and the caller's signature.
-    pub(crate) fn mark<T>(self, message: T, signed: Option<&Warrant>) -> Request<T> {
+    pub(crate) fn mark<T>(self, message: T, signature: Option<&Warrant>) -> Request<T> {
         let mut request = Request::new(message);
-        if let Some(signed) = signed {
-            warrant::attach(signed, request.metadata_mut());
+        if let Some(signature) = signature {
+            warrant::attach(signature, request.metadata_mut());
         }
         let value = match self {
-            Self::Not => return request,
+            Self::Direct => return request,
             Self::ToMember => "member",
             Self::ToAnyone => "anyone",
         };

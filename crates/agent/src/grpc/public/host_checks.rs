@@ -1,6 +1,8 @@
-//! Has the hosts of a service check a release before it is pushed, so that every agent gives the same answer.
+//! Asks the hosts of a service to check a release before it is pushed, so that the result does not depend on which agent
+//! receives the push.
 //!
-//! A host that is not asked, is too old for the call or does not answer reports its obstacle during staging.
+//! This is best-effort. A host that is not asked, is too old for the call or does not answer still reports any problem
+//! later, during staging.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -34,7 +36,7 @@ type Answers = BTreeMap<String, v1::CheckDefinitionResponse>;
 pub(super) struct Warnings {
     /// Persistent data that the release would leave behind.
     pub(super) data: Vec<String>,
-    /// Settings of hosts that change the meaning of the release's.
+    /// Warnings about host settings that override or otherwise affect the settings in the release.
     settings: Vec<String>,
     /// The jobs that the release adds, changes or removes. They are reported apart from the warnings.
     pub(super) job_changes: Vec<String>,
@@ -51,17 +53,18 @@ impl Dispatcher {
     pub(super) async fn check_on_hosts(&self, push: &Push, release: &Release) -> Result<Warnings, Status> {
         let store = self.context().store.clone();
         let id = release.id.clone();
-        let known = spawn_blocking(move || store.exposed_ports(&id)).await.unwrap_or_default();
-        let known: Vec<u32> = known.into_iter().map(u32::from).collect();
-        let (warnings, exposed) = self.check_services_on_hosts(push, release, &known).await?;
-        if exposed.len() <= known.len() {
+        let known_ports = spawn_blocking(move || store.exposed_ports(&id)).await.unwrap_or_default();
+        let known_ports: Vec<u32> = known_ports.into_iter().map(u32::from).collect();
+        let (warnings, exposed) = self.check_services_on_hosts(push, release, &known_ports).await?;
+        if exposed.len() <= known_ports.len() {
             return Ok(warnings);
         }
-        // The image was uploaded to another host, so only that one could check its ports.
+        // The image was uploaded to another host, which has now reported its exposed ports. Check again, so that the
+        // remaining hosts validate those ports too.
         Ok(self.check_services_on_hosts(push, release, &exposed).await?.0)
     }
 
-    /// Also returns the exposed ports that any host knows of.
+    /// Checks each service of the push. Returns the warnings, and all exposed ports of the image that any host reported.
     async fn check_services_on_hosts(
         &self,
         push: &Push,
@@ -74,9 +77,9 @@ impl Dispatcher {
         let mut all = Warnings::default();
         let mut reported = BTreeSet::new();
         for checked in join_all(checks).await {
-            let (found, answers) = checked?;
-            all.data.extend(found.data);
-            all.job_changes.extend(found.job_changes);
+            let (warnings, answers) = checked?;
+            all.data.extend(warnings.data);
+            all.job_changes.extend(warnings.job_changes);
             all.settings.extend(merge_warnings(&answers));
             reported.extend(answers.into_values().flat_map(|answer| answer.exposed_ports));
         }
@@ -94,7 +97,7 @@ impl Dispatcher {
     ) -> Result<(Warnings, Answers), Status> {
         let membership = self.membership()?;
         let link = &membership.link;
-        // Without a status there is no leader, and the push fails too.
+        // An empty status means that there is no leader. Skip the checks then, because the push itself fails.
         let fleet = self.status_before_proposal(Some(service)).await;
         let Some(status) = fleet.services.into_iter().next() else { return Ok(Default::default()) };
         let request = v1::CheckDefinitionRequest {
@@ -110,29 +113,29 @@ impl Dispatcher {
             .hosts
             .iter()
             .filter(|host| host.excluded.is_none() && host.parked.is_none())
-            // Waiting for lost hosts would delay the push, or the news that there is no quorum.
+            // Skip unreachable hosts: waiting for them would delay the push, or its error if there is no quorum.
             .filter(|host| host.host == link.host().as_str() || (!fleet.stale && host.silent_ms.is_none()))
             .enumerate()
             .filter(|(index, host)| *index < MAX_HOSTS || host.host == link.host().as_str())
-            .map(|(_, host)| ask(self.context(), link, host, request.clone()))
+            .map(|(_, host)| check_host(self.context(), link, host, request.clone()))
             .collect();
         let answers: Answers = join_all(calls).await.into_iter().flatten().collect();
         refuse_obstacles(service, &answers)?;
         let job_changes =
             v1::Release::from(release.clone()).job_changes(status.completed.as_ref(), service.as_str());
-        let data = dropped_folders::of_service(link, service, status, release).await;
+        let data = dropped_folders::warnings_for(link, service, status, release).await;
         Ok((Warnings { data, job_changes, settings: Vec::new() }, answers))
     }
 }
 
-async fn ask(
+async fn check_host(
     context: &Context,
     link: &Link,
     host: &v1::HostStatus,
     request: v1::CheckDefinitionRequest,
 ) -> Option<(String, v1::CheckDefinitionResponse)> {
     let answer = if host.host == link.host().as_str() {
-        of_this_host(context, request).await.ok()?
+        check_local(context, request).await.ok()?
     } else {
         let mut client = link.client(host.address.parse().ok()?);
         timeout(TIMEOUT, client.check_definition(request)).await.ok()?.ok()?.into_inner()
@@ -143,14 +146,14 @@ async fn ask(
 fn refuse_obstacles(service: &ServiceName, answers: &Answers) -> Result<(), Status> {
     let first = answers.iter().find_map(|(host, answer)| Some((host, answer.obstacle.as_ref()?)));
     let Some((host, why)) = first else { return Ok(()) };
-    let others_can = answers.values().any(|answer| answer.obstacle.is_none());
-    let next = others_can.then(|| {
+    let others_can_run = answers.values().any(|answer| answer.obstacle.is_none());
+    let hint = others_can_run.then(|| {
         format!(
             "fix that, and push again. To deploy without {host}: \
              `deployinator hosts exclude {host} --service {service} --reason WHY`"
         )
     });
-    Err(refusal::rejected(format!("{host} cannot run this release: {why}"), next.as_deref()))
+    Err(refusal::rejected(format!("{host} cannot run this release: {why}"), hint.as_deref()))
 }
 
 /// Gives each warning once, however many hosts have it.
@@ -168,8 +171,8 @@ fn merge_warnings(answers: &Answers) -> Vec<String> {
     hosts.into_iter().map(describe).collect()
 }
 
-/// This host's answer.
-pub(crate) async fn of_this_host(
+/// Checks the release against this host's configuration.
+pub(crate) async fn check_local(
     context: &Context,
     request: v1::CheckDefinitionRequest,
 ) -> Result<v1::CheckDefinitionResponse, Status> {
@@ -189,9 +192,9 @@ pub(crate) async fn of_this_host(
             .or_else(|| definition::obstacle(&settings, &name, &release, &push))
             .or(ports.obstacle);
         let mut warnings = ports.warnings;
-        if let Some(own) = settings.services.get(&name) {
-            warnings.extend(definition::override_warning(own, &name, &release));
-            warnings.extend(definition::limits_warning(own, &name, &release));
+        if let Some(service_settings) = settings.services.get(&name) {
+            warnings.extend(definition::override_warning(service_settings, &name, &release));
+            warnings.extend(definition::limits_warning(service_settings, &name, &release));
             warnings.extend(host::sharing::key_change_warning(&settings.agent.state_dir, &name, &release));
         }
         v1::CheckDefinitionResponse {

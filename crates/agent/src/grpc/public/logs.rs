@@ -20,7 +20,7 @@ use super::{dispatch::Dispatcher, refusals, routing::Streamed, staleness::stale}
 use crate::{
     grpc::backend::Backend,
     membership::handle::Membership,
-    services::logs::{Channel, Cursors, Gone, Host, Inlets, LocalLogs},
+    services::logs::{Channel, Cursors, Disconnected, HostRelay, Inlets, LocalLogs},
     status::find_service,
 };
 
@@ -34,11 +34,11 @@ pub(crate) fn this_host(backend: &Backend, request: Option<v1::LogsRequest>) -> 
     let request = request.unwrap_or_default();
     let service = request.check()?;
     let context = backend.handle.context();
-    let permit = context.stream_limits.reader()?;
-    let own = LocalLogs::of(context, &service);
-    let (to, receiver) = mpsc::channel(1);
+    let permit = context.stream_limits.log_reader()?;
+    let local_logs = LocalLogs::of(context, &service);
+    let (sender, receiver) = mpsc::channel(1);
     tokio::spawn(async move {
-        own.send(request, to).await;
+        local_logs.send(request, sender).await;
         drop(permit);
     });
     Ok(into_stream(receiver))
@@ -52,15 +52,15 @@ pub(crate) async fn all_hosts(
     let membership = dispatcher.membership()?;
     let service = request.check()?;
     crate::status::system::check_is_service(service.as_str())?;
-    let permit = dispatcher.context().stream_limits.caller()?;
+    let permit = dispatcher.context().stream_limits.log_caller()?;
     let hosts = hosts_of(dispatcher, &membership, &service, &request.hosts).await?;
-    for host in request.hosts.iter().filter_map(|named| named.parse().ok()) {
+    for host in request.hosts.iter().filter_map(|requested| requested.parse().ok()) {
         if !hosts.contains_key(&host) {
             return Err(refusal::refused(&Refusal::UnknownHost { host }));
         }
     }
-    let (to, receiver) = mpsc::channel(1);
-    let places = Cursors::new(&std::mem::take(&mut request.after));
+    let (sender, receiver) = mpsc::channel(1);
+    let cursors = Cursors::new(&std::mem::take(&mut request.after));
     let (inlets, merge) = Inlets::new(hosts.keys(), request.merge_by_time);
     let relays = Relays {
         dispatcher: dispatcher.clone(),
@@ -68,13 +68,13 @@ pub(crate) async fn all_hosts(
         service,
         request,
         inlets,
-        places,
+        cursors,
         readers: BTreeMap::new(),
         running: JoinSet::new(),
     };
     tokio::spawn(async move {
         // Ends when the client disconnects or has received everything.
-        let _ = tokio::try_join!(relays.run(hosts), merge.run(&to));
+        let _ = tokio::try_join!(relays.run(hosts), merge.run(&sender));
         drop(permit);
     });
     Ok(into_stream(receiver))
@@ -90,13 +90,13 @@ async fn hosts_of(
     dispatcher: &Dispatcher,
     membership: &Membership,
     service: &ServiceName,
-    named: &[String],
+    requested: &[String],
 ) -> Result<BTreeMap<HostId, SocketAddr>, Status> {
     let mut hosts = BTreeMap::new();
     if membership.link.is_member() {
         let fleet = membership.link.node().state().borrow().clone();
         find_service(&fleet, service)?;
-        for (host, _) in fleet.declaring(service) {
+        for (host, _) in fleet.hosts_declaring(service) {
             hosts.extend(fleet.hosts.get(host).map(|record| (host.clone(), record.address)));
         }
     } else {
@@ -104,10 +104,12 @@ async fn hosts_of(
         let Some(service) = status.services.into_iter().next() else {
             return Err(refusals::no_quorum("no member answers", &stale(membership).await));
         };
-        let read = |host: v1::HostStatus| Some((host.host.parse().ok()?, host.address.parse().ok()?));
-        hosts.extend(service.hosts.into_iter().filter_map(read));
+        let parse = |host: v1::HostStatus| Some((host.host.parse().ok()?, host.address.parse().ok()?));
+        hosts.extend(service.hosts.into_iter().filter_map(parse));
     }
-    hosts.retain(|host, _| named.is_empty() || named.iter().any(|named| named == host.as_str()));
+    hosts.retain(|host, _| {
+        requested.is_empty() || requested.iter().any(|requested| requested == host.as_str())
+    });
     Ok(hosts)
 }
 
@@ -125,17 +127,17 @@ struct Relays {
     request: LogsRequest,
     inlets: Inlets,
     /// Includes the positions of hosts that have left, because they may return.
-    places: Cursors,
+    cursors: Cursors,
     readers: BTreeMap<HostId, HostReader>,
-    running: JoinSet<Result<(), Gone>>,
+    running: JoinSet<Result<(), Disconnected>>,
 }
 
 impl Relays {
-    async fn run(mut self, hosts: BTreeMap<HostId, SocketAddr>) -> Result<(), Gone> {
+    async fn run(mut self, hosts: BTreeMap<HostId, SocketAddr>) -> Result<(), Disconnected> {
         self.read_from(hosts).await?;
         if !self.request.follow {
             while let Some(result) = self.running.join_next().await {
-                result.unwrap_or(Err(Gone))?;
+                result.unwrap_or(Err(Disconnected))?;
             }
             return Ok(());
         }
@@ -151,16 +153,16 @@ impl Relays {
     }
 
     /// Starts reading from these hosts, and stops reading from all others.
-    async fn read_from(&mut self, hosts: BTreeMap<HostId, SocketAddr>) -> Result<(), Gone> {
-        let left: Vec<HostId> =
+    async fn read_from(&mut self, hosts: BTreeMap<HostId, SocketAddr>) -> Result<(), Disconnected> {
+        let departed: Vec<HostId> =
             self.readers.keys().filter(|host| !hosts.contains_key(*host)).cloned().collect();
-        for host in left {
+        for host in departed {
             if let Some(reader) = self.readers.remove(&host) {
                 reader.running.abort();
             }
             let reason = format!("it no longer declares {}", self.service);
-            let left = Item::Host(LogHost { host: host.to_string(), reason, ..LogHost::default() });
-            self.inlets.of(&host).send(left).await?;
+            let notice = Item::Host(LogHost { host: host.to_string(), reason, ..LogHost::default() });
+            self.inlets.for_host(&host).send(notice).await?;
         }
         for (host, address) in hosts {
             if let Some(known) = self.readers.get(&host) {
@@ -169,15 +171,15 @@ impl Relays {
                 }
                 known.running.abort();
             }
-            let reader = Host {
+            let reader = HostRelay {
                 host: host.clone(),
                 channel: self.channel(&host, address),
                 // The host filter is irrelevant to a single host.
                 request: LogsRequest { hosts: Vec::new(), ..self.request.clone() },
-                places: self.places.of(&host),
+                cursor: self.cursors.of(&host),
             };
-            let to = self.inlets.of(&host);
-            let running = self.running.spawn(async move { reader.run(&to).await });
+            let sender = self.inlets.for_host(&host);
+            let running = self.running.spawn(async move { reader.run(&sender).await });
             self.readers.insert(host, HostReader { address, running });
         }
         Ok(())
@@ -188,7 +190,8 @@ impl Relays {
         if host == self.membership.link.host() {
             return Channel::LocalLogs(LocalLogs::of(context, &self.service));
         }
-        let (connections, cluster) = (context.connections.clone(), self.membership.link.cluster().clone());
-        Channel::Other { connections, address, cluster }
+        let connections = context.connections.clone();
+        let cluster = self.membership.link.cluster().clone();
+        Channel::Remote { connections, address, cluster }
     }
 }

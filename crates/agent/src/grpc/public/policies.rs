@@ -8,7 +8,8 @@ use super::dispatch::Dispatcher;
 use crate::leader::gates;
 
 impl Dispatcher {
-    /// Refuses a policy whose gates cannot work here, or that would reset keys which its sender does not know.
+    /// Refuses a policy whose gates cannot work with this host's configuration. Also refuses a policy from an older
+    /// client if it would reset stored keys that the client does not know.
     pub(super) async fn check_policy(
         &self,
         service: &ServiceName,
@@ -31,8 +32,8 @@ impl Dispatcher {
         }
         let text =
             format!("the policy of {service} has {}, which this client would drop", dropped.join(", "));
-        let next = "upgrade the command line, or push without a policy; other clients set policy.knows_gates";
-        Err(refusal::rejected(text, Some(next)))
+        let hint = "upgrade the command line, or push without a policy; other clients set policy.knows_gates";
+        Err(refusal::rejected(text, Some(hint)))
     }
 
     pub(super) async fn check_pushed_policy(&self, push: &api::Push) -> Result<(), Status> {

@@ -1,13 +1,13 @@
 //! Starts rollouts.
 
 use api::{Push, v1};
-use model::{Release, RolloutId, fleet::Act};
+use model::{Release, RolloutId, fleet::Mutation};
 use tonic::Status;
 
 use super::{
     dispatch::{Dispatcher, Incoming},
     resolve_release::check_joined,
-    started::started,
+    started::push_response,
 };
 use crate::grpc::auth::scope;
 
@@ -15,12 +15,12 @@ impl Dispatcher {
     /// Starts a rollout, or joins an existing one.
     pub(super) async fn start_rollout(
         &self,
-        incoming: Incoming<Act>,
+        incoming: Incoming<Mutation>,
         release: Option<Release>,
     ) -> Result<v1::PushResponse, Status> {
         self.check_readable(&incoming.message).await?;
         let (_, reply) = self.execute(incoming).await?;
-        started(&reply, release)
+        push_response(&reply, release)
     }
 
     pub(super) async fn start_push(
@@ -33,7 +33,8 @@ impl Dispatcher {
         self.check_pushed_policy(&push).await?;
         let release = self.resolve_release(&incoming, &push).await?;
         let warnings = self.check_on_hosts(&push, &release).await?;
-        let (membership, mut unshared) = (self.membership()?, Vec::new());
+        let membership = self.membership()?;
+        let mut unshared = Vec::new();
         for service in push.services() {
             // A push by release id has fetched no archive to share.
             if push.source != release.source
@@ -43,8 +44,8 @@ impl Dispatcher {
             }
         }
         let services: Vec<String> = push.services().map(ToString::to_string).collect();
-        let act = push.into_act(release.clone());
-        let mut response = self.start_rollout(incoming.with(act), Some(release.clone())).await?;
+        let mutation = push.into_mutation(release.clone());
+        let mut response = self.start_rollout(incoming.with_message(mutation), Some(release.clone())).await?;
         for service in unshared.iter().filter(|_| response.joined) {
             check_joined(&membership, service, RolloutId(response.rollout), &release)?;
         }

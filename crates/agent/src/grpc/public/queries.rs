@@ -48,10 +48,10 @@ impl Dispatcher {
         self.query_status(self.internal_call(Call::Status, v1::StatusRequest { service })).await
     }
 
-    /// The status for the checks before a proposal; empty if there is none.
+    /// The status to use for checks before a proposal. Empty if the status cannot be obtained.
     ///
-    /// A leader does not confirm its majority first. The proposal does that, and two waits would delay the news that
-    /// there is no quorum.
+    /// Unlike a normal status query, a leader answers without confirming its majority. The proposal does that anyway,
+    /// and waiting twice would delay the error if there is no quorum.
     pub(super) async fn status_before_proposal(&self, service: Option<&ServiceName>) -> v1::StatusResponse {
         let response = match (self.context().leadership.view(), self.membership()) {
             (Some(view), Ok(membership)) => {
@@ -68,7 +68,8 @@ impl Dispatcher {
         &self,
         incoming: Incoming<v1::HistoryRequest>,
     ) -> Result<v1::HistoryResponse, Status> {
-        let (service, limit) = (service_name(&incoming.message.service)?, incoming.message.limit);
+        let service = service_name(&incoming.message.service)?;
+        let limit = incoming.message.limit;
         let forward = async |mut agent: Client, request| Ok(agent.history(request).await?.into_inner());
         self.route(&incoming, forward, async |membership, source| {
             history(&membership, &service, limit, source)

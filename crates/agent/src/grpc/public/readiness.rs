@@ -1,7 +1,7 @@
-//! Refuses acts that some agents of the fleet are not ready for.
+//! Refuses mutations that some agents of the fleet are not ready for.
 
 use api::{Call, refusal, v1};
-use model::fleet::Act;
+use model::fleet::Mutation;
 use tonic::Status;
 
 use super::dispatch::Dispatcher;
@@ -10,9 +10,10 @@ use super::dispatch::Dispatcher;
 const LEVEL_WAIT: std::time::Duration = std::time::Duration::from_secs(2);
 
 impl Dispatcher {
-    /// Refuses an act that older agents could not read. The leader checks other agents' proposals, but not its own.
-    pub(super) async fn check_readable(&self, act: &Act) -> Result<(), Status> {
-        let Some((what, level)) = act.needs() else { return Ok(()) };
+    /// Refuses a mutation that older agents could not read. This is needed here because the leader checks only the
+    /// proposals of other agents, and this agent may be the leader.
+    pub(super) async fn check_readable(&self, mutation: &Mutation) -> Result<(), Status> {
+        let Some((feature, level)) = mutation.required_level() else { return Ok(()) };
         let membership = self.membership()?;
         if membership.link.has_replica() {
             let mut state = membership.link.node().state();
@@ -21,7 +22,7 @@ impl Dispatcher {
             });
             let _ = tokio::time::timeout(LEVEL_WAIT, is_settled).await;
             let fleet = state.borrow().clone();
-            return fleet.check_readable(act).map_err(|refused| refusal::refused(&refused));
+            return fleet.check_readable(mutation).map_err(|refused| refusal::refused(&refused));
         }
         if self
             .query_cluster(self.internal_call(Call::ClusterShow, v1::ClusterShowRequest {}))
@@ -29,17 +30,17 @@ impl Dispatcher {
             .fleet_level
             < level
         {
-            // An older leader could not even explain its refusal.
-            let (text, next) = match act.new_key() {
+            // Refuse here, because an older leader could not parse the mutation, and so could not give a useful error.
+            let (text, hint) = match mutation.new_key() {
                 Some(key) => {
                     (key.refusal("upgrade all agents"), "list their levels: `deployinator hosts list`")
                 }
                 None => (
-                    format!("{what} need fleet level {level}"),
+                    format!("{feature} need fleet level {level}"),
                     "upgrade all agents; `deployinator cluster show` lists their levels",
                 ),
             };
-            return Err(refusal::rejected(text, Some(next)));
+            return Err(refusal::rejected(text, Some(hint)));
         }
         Ok(())
     }
@@ -49,21 +50,21 @@ impl Dispatcher {
         if required {
             let cluster =
                 self.query_cluster(self.internal_call(Call::ClusterShow, v1::ClusterShowRequest {})).await?;
-            let mut without = self
+            let mut without_tls = self
                 .query_status(self.internal_call(Call::Status, v1::StatusRequest::default()))
                 .await?
                 .plaintext;
             let unreachable = cluster.hosts.into_iter().filter(|host| host.quiet_ms.is_none());
-            without.extend(unreachable.map(|host| host.host).chain(cluster.silent));
-            without.extend(
+            without_tls.extend(unreachable.map(|host| host.host).chain(cluster.silent));
+            without_tls.extend(
                 self.context().trust.is_none().then(|| self.context().settings.agent.host.to_string()),
             );
-            without.sort();
-            without.dedup();
-            if !without.is_empty() {
-                let text = format!("{} could be cut off: no contact over TLS", without.join(", "));
-                let next = "set transport.tls there and restart the agent, or run `deployinator hosts remove HOST --reason WHY` for a host that is gone";
-                return Err(refusal::rejected(text, Some(next)));
+            without_tls.sort();
+            without_tls.dedup();
+            if !without_tls.is_empty() {
+                let text = format!("{} could be cut off: no contact over TLS", without_tls.join(", "));
+                let hint = "set transport.tls there and restart the agent, or run `deployinator hosts remove HOST --reason WHY` for a host that is gone";
+                return Err(refusal::rejected(text, Some(hint)));
             }
         }
         // The leader checks the fleet level for other agents' proposals, but not for its own.

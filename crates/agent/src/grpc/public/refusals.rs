@@ -9,28 +9,31 @@ use tonic::{Code, Status};
 
 pub(crate) fn no_such_rollout(service: &ServiceName, rollout: RolloutId) -> Status {
     let text = format!("{service} has no rollout {rollout}, or it was dropped from the history");
-    let next = format!("`deployinator history --service {service}` lists the retained rollouts");
-    refusal::status(Code::NotFound, Exit::Rejected, text, Some(&next))
+    let hint = format!("`deployinator history --service {service}` lists the retained rollouts");
+    refusal::status(Code::NotFound, Exit::Rejected, text, Some(&hint))
 }
 
 /// This agent's replica has not reached the required revision. `stale` is set if the cause is an unreachable leader.
-pub(crate) fn behind(has: Revision, needs: Revision, stale: Option<&Stale>) -> Status {
+pub(crate) fn behind(current: Revision, required: Revision, stale: Option<&Stale>) -> Status {
     let why = stale.map(|stale| format!(": {}", stale.reason)).unwrap_or_default();
-    refusal::behind(format!("this agent is at revision {}, and has not reached {} yet{why}", has.0, needs.0))
+    refusal::lagging(format!(
+        "this agent is at revision {}, and has not reached {} yet{why}",
+        current.0, required.0
+    ))
 }
 
 /// A proposal did not reach a leader in time.
-pub(crate) fn no_quorum(last: &str, stale: &Stale) -> Status {
+pub(crate) fn no_quorum(last_error: &str, stale: &Stale) -> Status {
     let text =
-        format!("no majority of the voters is reachable{} (last error: {last})", missing_suffix(stale));
-    let next = refusal::without_majority(&stale.missing);
-    refusal::status(Code::Unavailable, Exit::Unavailable, text, Some(&next))
+        format!("no majority of the voters is reachable{} (last error: {last_error})", missing_suffix(stale));
+    let hint = refusal::no_quorum_hint(&stale.missing);
+    refusal::status(Code::Unavailable, Exit::Unavailable, text, Some(&hint))
 }
 
 /// A leader may have accepted a proposal, but its response was lost.
-pub(crate) fn answer_lost(last: &str, stale: &Stale) -> Status {
+pub(crate) fn answer_lost(last_error: &str, stale: &Stale) -> Status {
     refusal::answer_lost(format!(
-        "the request reached a leader, but its commit was not confirmed; it may still take effect{} (last error: {last})",
+        "the request reached a leader, but its commit was not confirmed; it may still take effect{} (last error: {last_error})",
         missing_suffix(stale)
     ))
 }
@@ -48,10 +51,10 @@ pub(crate) fn not_formed(holds: &[FormingHold]) -> Status {
 
 /// Like [`not_formed`], with a custom reason.
 pub(crate) fn not_formed_because(holds: &[FormingHold], why: &str) -> Status {
-    let next = match holds.first() {
-        Some(first) => format!("forming continues when {}", api::advised(&first.ends_when())),
+    let hint = match holds.first() {
+        Some(first) => format!("forming continues when {}", api::render_advice(&first.ends_when())),
         None => "wait; this agent's log shows its progress".to_owned(),
     };
     let text = format!("this agent is not in a cluster yet: {why}");
-    refusal::status(Code::Unavailable, Exit::Unavailable, text, Some(&next))
+    refusal::status(Code::Unavailable, Exit::Unavailable, text, Some(&hint))
 }

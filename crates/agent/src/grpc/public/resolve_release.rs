@@ -21,7 +21,7 @@ const FETCH_WAIT: Duration = Duration::from_secs(1);
 /// A caller polls its fetch every second. The polls get one audit line per interval.
 const AUDIT_INTERVAL: Duration = Duration::from_secs(60);
 /// How many other hosts a refusal suggests.
-const HOSTS_NAMED: usize = 3;
+const MAX_SUGGESTED_HOSTS: usize = 3;
 
 /// The recently audited pairs of caller and source.
 #[derive(Debug, Clone, Default)]
@@ -91,17 +91,18 @@ impl Dispatcher {
         Ok(v1::FetchResponse { fetched })
     }
 
-    /// The store that resolves a service's sources. An agent without `[system]` has none for the system, and names hosts that do.
+    /// The store that resolves a service's sources. Fails for a system release if this agent has no `[system]` table,
+    /// and then suggests hosts that have one.
     fn store_for(&self, service: &ServiceName) -> Result<&HostStore, Status> {
         if let Ok(store) = self.context().store.of(service) {
             return Ok(store);
         }
         let fleet = self.membership()?.link.node().state().borrow().clone();
         let hosts = fleet
-            .declaring(service)
+            .hosts_declaring(service)
             .filter_map(|(host, _)| Some(format!("{host} ({})", fleet.hosts.get(host)?.address)));
-        let hosts: Vec<String> = hosts.take(HOSTS_NAMED).collect();
-        let next = if hosts.is_empty() {
+        let hosts: Vec<String> = hosts.take(MAX_SUGGESTED_HOSTS).collect();
+        let hint = if hosts.is_empty() {
             "add [system] to the hosts' configuration, and restart their agents".to_owned()
         } else {
             format!("push with --agent through a host that has it: {}", hosts.join(", "))
@@ -110,7 +111,7 @@ impl Dispatcher {
             "{} cannot read a system release, because it has no [system]",
             self.context().settings.agent.host
         );
-        Err(refusal::rejected(text, Some(&next)))
+        Err(refusal::rejected(text, Some(&hint)))
     }
 
     pub(super) fn check_source<M>(&self, incoming: &Incoming<M>, push: &Push) -> Result<(), Status> {
@@ -133,8 +134,9 @@ impl Dispatcher {
     }
 }
 
-/// Fails if a pushed archive joins a rollout whose own source a host cannot fetch. Unless hosts share the archive, the
-/// rollout keeps using its original source, so the push would not help.
+/// Fails if the push of an archive joins an existing rollout of the same release, and a host cannot fetch that rollout's
+/// source. Call this only if the new archive is not distributed from host to host: the rollout then keeps using its
+/// original source, so the push would not help.
 pub(crate) fn check_joined(
     membership: &Membership,
     service: &ServiceName,
@@ -144,28 +146,29 @@ pub(crate) fn check_joined(
     let fleet = membership.link.node().state().borrow().clone();
     let joined = fleet.services.get(service).and_then(|known| known.rollouts.get(&rollout));
     let source = joined.and_then(|joined| Some(&joined.target.as_ref()?.source));
-    let source = source.filter(|source| **source != release.source && Archive::is_named(&release.source));
-    let trouble = fleet
-        .declaring(service)
-        .filter_map(|(host, on_host)| Some((host, on_host.stage_trouble.get(&release.id)?)))
+    let source = source.filter(|source| **source != release.source && Archive::is_url(&release.source));
+    let failure = fleet
+        .hosts_declaring(service)
+        .filter_map(|(host, host_service)| Some((host, host_service.staging_errors.get(&release.id)?)))
         .find(|(_, why)| model::signature::shortfall(why).is_none());
-    let (Some(source), Some((host, why))) = (source, trouble) else { return Ok(()) };
+    let (Some(source), Some((host, why))) = (source, failure) else { return Ok(()) };
     let text = format!(
         "{rollout} is already deploying this release from {source}, and {host} cannot fetch it: {why}"
     );
-    let next = if joined.is_some_and(|joined| joined.is_protected()) {
+    let hint = if joined.is_some_and(|joined| joined.is_protected()) {
         "make that source available again, or push a fix".to_owned()
     } else {
         format!("run `deployinator abort --service {service}`, then push the archive again")
     };
-    Err(refusal::rejected(text, Some(&next)))
+    Err(refusal::rejected(text, Some(&hint)))
 }
 
 /// Fails early, before a large directory is hashed for a service that no host declares.
 pub(super) fn check_declared(membership: &Membership, push: &Push) -> Result<(), Status> {
     let fleet = membership.link.node().state().borrow().clone();
     let is_known = membership.link.is_member() && !fleet.services.is_empty();
-    let Some(service) = push.services().find(|service| is_known && fleet.declaring(service).next().is_none())
+    let Some(service) =
+        push.services().find(|service| is_known && fleet.hosts_declaring(service).next().is_none())
     else {
         return Ok(());
     };

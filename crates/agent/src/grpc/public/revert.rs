@@ -4,17 +4,17 @@ use api::{refusal, v1};
 use futures_util::future::try_join_all;
 use model::{
     Release, ServiceName,
-    fleet::{Act, Fleet, Operator, Refusal, Reply, Request, Revert, Rights},
+    fleet::{Fleet, Mutation, Operator, Refusal, Reply, Request, Revert, Rights},
 };
 use tonic::Status;
 
 use super::{
     answers::service_name,
     dispatch::{Dispatcher, Incoming},
-    dry_run::try_act,
+    dry_run::try_mutation,
     forwarded::Forwarded,
     routing::Client,
-    started::started,
+    started::push_response,
 };
 use crate::{distribution::tracker::Peer, grpc::auth::scope};
 
@@ -24,14 +24,14 @@ impl Dispatcher {
         incoming: Incoming<v1::RevertRequest>,
     ) -> Result<v1::RevertResponse, Status> {
         let mut services = [vec![incoming.message.service.clone()], incoming.message.also.clone()].concat();
-        let incoming = incoming.try_map(Act::try_from)?;
-        incoming.check_scope(&scope::of_act(&incoming.message))?;
+        let incoming = incoming.try_map(Mutation::try_from)?;
+        incoming.check_scope(&scope::of_mutation(&incoming.message))?;
         self.check_readable(&incoming.message).await?;
         let (_, reply) = self.execute(incoming).await?;
         if reply == Reply::Done {
             return Ok(v1::RevertResponse::default());
         }
-        let mut started = started(&reply, None)?;
+        let mut started = push_response(&reply, None)?;
         let rollouts = self.add_warnings(&mut started, &services).await;
         if let Some(first) = rollouts.first() {
             // After an abort, only the services whose hosts had changed have a rollout to follow.
@@ -45,8 +45,8 @@ impl Dispatcher {
         &self,
         incoming: Incoming<v1::RevertRequest>,
     ) -> Result<v1::PreviewRevertResponse, Status> {
-        let (service, request) =
-            (service_name(&incoming.message.service)?, Revert::try_from(&incoming.message)?);
+        let service = service_name(&incoming.message.service)?;
+        let request = Revert::try_from(&incoming.message)?;
         let forward =
             async |mut agent: Client, request| Ok(agent.preview_revert(request).await?.into_inner());
         let mut response = self
@@ -56,16 +56,17 @@ impl Dispatcher {
                     .map_err(|refused| refusal::refused_for_service(&service, &refused))
             })
             .await?;
-        let is_direct = incoming.forwarded == Forwarded::Not;
-        let starts = |plan: &&mut v1::RevertPlan| {
+        let is_direct = incoming.forwarded == Forwarded::Direct;
+        let starts_rollout = |plan: &&mut v1::RevertPlan| {
             matches!(plan.action(), v1::RevertAction::RollBack | v1::RevertAction::Deploy)
         };
-        let plans = response.plans.iter_mut().filter(starts).filter(|_| is_direct);
+        let plans = response.plans.iter_mut().filter(starts_rollout).filter(|_| is_direct);
         try_join_all(plans.map(|plan| self.ask_hosts(plan))).await?;
         Ok(response)
     }
 
-    /// Adds what only the hosts know about a plan's target.
+    /// Asks the hosts about the plan's target release. Fails if none has it or can fetch it, and adds warnings about
+    /// persistent data that it would no longer use.
     async fn ask_hosts(&self, plan: &mut v1::RevertPlan) -> Result<(), Status> {
         let Some(target) = plan.to.clone() else { return Ok(()) };
         let target = Release::try_from(target)?;
@@ -74,10 +75,10 @@ impl Dispatcher {
             tokio::join!(self.is_lost(&service, &target), self.data_warnings_of(&service, &target));
         if is_lost {
             let text = format!("no host of {service} has {} any more, or can fetch it", target.id);
-            let next = format!(
+            let hint = format!(
                 "push its files again, or name another release with --to; to list them: `deployinator history {service}`"
             );
-            return Err(refusal::rejected(text, Some(&next)));
+            return Err(refusal::rejected(text, Some(&hint)));
         }
         plan.warnings.extend(warnings);
         Ok(())
@@ -103,8 +104,11 @@ fn preview(
     request: &Revert,
 ) -> Result<v1::PreviewRevertResponse, Refusal> {
     let by = Operator { rights: Rights::ALL, ..Operator::new("", "preview") };
-    try_act(fleet, Act::Ask { service: service.clone(), by, request: Request::Revert(request.clone()) })?;
+    try_mutation(
+        fleet,
+        Mutation::Request { service: service.clone(), by, request: Request::Revert(request.clone()) },
+    )?;
     let inputs = fleet.revert_inputs(service, request)?;
-    let plans = request.plan(&inputs)?.iter().map(|plan| v1::RevertPlan::of(request, plan)).collect();
+    let plans = request.plan(&inputs)?.iter().map(|plan| v1::RevertPlan::from_plan(request, plan)).collect();
     Ok(v1::PreviewRevertResponse { plans })
 }

@@ -25,14 +25,14 @@ use super::{
     refusals,
     staleness::{responds, stale},
 };
-use crate::{cluster::leadership::View, membership::handle::Membership, status::Source};
+use crate::{cluster::leadership::LeaderView, membership::handle::Membership, status::Source};
 
 /// The timeout for a query that only the leader can answer. It applies even if the call allows more, because the leader
-/// may be frozen.
+/// may be stalled.
 const LEADER_ONLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout for the leader if a stale response is acceptable.
 const LEADER_PREFERRED_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long to wait for the leader before querying others too. A frozen leader must not use up the caller's time.
+/// How long to wait for the leader before querying others too. A stalled leader must not use up the caller's time.
 const LEADER_HEAD_START: Duration = Duration::from_millis(500);
 /// How long to wait for one agent before querying the next too.
 const STAGGER_DELAY: Duration = Duration::from_millis(200);
@@ -93,7 +93,7 @@ type Reply<R> = Option<Result<R, Status>>;
 
 /// The result of waiting for a new leader.
 enum NewLeader<R> {
-    ThisAgent(View),
+    ThisAgent(LeaderView),
     Answered(Result<R, Status>),
 }
 
@@ -123,11 +123,11 @@ impl Dispatcher {
         let forwarder =
             Forwarder { membership: &membership, incoming, forward, limit: max_wait.min(rules.timeout / 2) };
         match rules.served_by {
-            ServedBy::Receiver => return local(membership, Source::Own).await,
+            ServedBy::Receiver => return local(membership, Source::Local).await,
             ServedBy::Member => {
                 return match forwarder.member().await? {
                     Some(answer) => Ok(answer),
-                    None => local(membership, Source::Own).await,
+                    None => local(membership, Source::Local).await,
                 };
             }
             ServedBy::Leader | ServedBy::LeaderOrStale => (),
@@ -139,16 +139,16 @@ impl Dispatcher {
         let (from_leader, other) = match (incoming.forwarded, membership.link.is_member()) {
             (Forwarded::ToMember, false) if !needs_leader => return Err(not_member()),
             (Forwarded::ToMember, _) => (None, None),
-            (Forwarded::Not, false) if !needs_leader => forwarder.leader_or_newest().await,
+            (Forwarded::Direct, false) if !needs_leader => forwarder.leader_or_newest().await,
             _ => (forwarder.leader().await, None),
         };
         if let Some(answer) = from_leader {
             return answer;
         }
         let has_fresh_answer = matches!(&other, Some(Ok(other)) if !other.is_stale());
-        if incoming.forwarded == Forwarded::Not && !has_fresh_answer {
-            let found = timeout_at(handover_deadline, Box::pin(self.wait_for_leader(&forwarder))).await;
-            match found {
+        if incoming.forwarded == Forwarded::Direct && !has_fresh_answer {
+            let new_leader = timeout_at(handover_deadline, Box::pin(self.wait_for_leader(&forwarder))).await;
+            match new_leader {
                 Ok(Some(NewLeader::ThisAgent(view))) => return local(membership, Source::Leader(view)).await,
                 Ok(Some(NewLeader::Answered(answer))) => return answer,
                 Ok(None) | Err(_) => (),
@@ -206,7 +206,7 @@ impl Dispatcher {
     }
 
     /// The leader's view, if a majority confirms that this agent is the leader.
-    async fn confirmed_view(&self, membership: &Membership, limit: Duration) -> Option<View> {
+    async fn confirmed_view(&self, membership: &Membership, limit: Duration) -> Option<LeaderView> {
         let view = self.context().leadership.view()?;
         membership.link.node().confirm_leader(limit).await.then_some(view)
     }
@@ -217,9 +217,9 @@ fn other_members(membership: &Membership) -> BTreeSet<SocketAddr> {
     let link = &membership.link;
     let mut members = link.peers().members();
     if link.has_replica() {
-        members.extend(link.group());
+        members.extend(link.member_addresses());
     }
-    members.remove(&link.me());
+    members.remove(&link.own_address());
     members
 }
 
@@ -242,14 +242,14 @@ where
     P: Future<Output = Result<R, Status>>,
     F: Fn(Client, Request<M>) -> P,
 {
-    fn ask(&self, address: SocketAddr, forwarded: Forwarded) -> P {
-        let client = DeployinatorClient::new(self.membership.link.connections().to(address))
+    fn send(&self, address: SocketAddr, forwarded: Forwarded) -> P {
+        let client = DeployinatorClient::new(self.membership.link.connections().get(address))
             .max_decoding_message_size(api::MESSAGE_LIMIT_BYTES);
         (self.forward)(client, forwarded.mark(self.incoming.message.clone(), self.incoming.warrant.as_ref()))
     }
 
-    async fn try_ask(&self, address: SocketAddr, forwarded: Forwarded) -> Reply<R> {
-        match timeout(self.limit, self.ask(address, forwarded)).await.ok()? {
+    async fn try_send(&self, address: SocketAddr, forwarded: Forwarded) -> Reply<R> {
+        match timeout(self.limit, self.send(address, forwarded)).await.ok()? {
             Ok(answer) => Some(Ok(answer)),
             Err(refused) if refusal::exit_of(&refused) == Some(Exit::Rejected) => Some(Err(refused)),
             Err(_) => None,
@@ -257,25 +257,27 @@ where
     }
 
     fn addresses(&self) -> impl Iterator<Item = SocketAddr> + use<M, R, P, F> {
-        let me = self.membership.link.me();
+        let me = self.membership.link.own_address();
         self.membership.link.trusted_peers().into_iter().filter(move |address| *address != me)
     }
 
     /// The leader's response, unless it is stale.
     async fn leader(&self) -> Reply<R> {
-        let leader = self.membership.link.leader().filter(|leader| *leader != self.membership.link.me())?;
+        let leader =
+            self.membership.link.leader().filter(|leader| *leader != self.membership.link.own_address())?;
         self.fresh_from(leader).await
     }
 
     /// A member's response, unless it is stale.
     async fn fresh_from(&self, address: SocketAddr) -> Reply<R> {
-        let reply = self.try_ask(address, Forwarded::ToMember).await;
+        let reply = self.try_send(address, Forwarded::ToMember).await;
         reply.filter(|reply| !reply.as_ref().is_ok_and(Freshness::is_stale))
     }
 
     /// The leader's response and, if the leader is slow, the newest response of the other agents.
     async fn leader_or_newest(&self) -> (Reply<R>, Reply<R>) {
-        let (from_leader, others) = (self.leader(), self.newest());
+        let from_leader = self.leader();
+        let others = self.newest();
         tokio::pin!(from_leader, others);
         match timeout(LEADER_HEAD_START, &mut from_leader).await {
             Ok(Some(answer)) => return (Some(answer), None),
@@ -300,13 +302,13 @@ where
         let mut pending: FuturesUnordered<_> = self
             .addresses()
             .take(MAX_FAN_OUT)
-            .map(|address| self.try_ask(address, Forwarded::ToAnyone))
+            .map(|address| self.try_send(address, Forwarded::ToAnyone))
             .collect();
         let mut newest: Reply<R> = None;
         loop {
             let answer = tokio::select! {
                 answer = pending.next() => answer,
-                // A frozen agent must not delay the responses of the others.
+                // A stalled agent must not delay the responses of the others.
                 () = sleep_until(deadline) => None,
             };
             match answer {
@@ -335,44 +337,45 @@ where
         match self.incoming.forwarded {
             Forwarded::ToAnyone if link.has_replica() => return Ok(None),
             Forwarded::ToAnyone | Forwarded::ToMember => return Err(not_member()),
-            Forwarded::Not => (),
+            Forwarded::Direct => (),
         }
-        let mut last = not_member();
+        let mut last_error = not_member();
         for (forwarded, limit) in
             [(Forwarded::ToMember, MEMBER_TIMEOUT), (Forwarded::ToAnyone, ANY_REPLICA_TIMEOUT)]
         {
-            match self.first(forwarded, limit).await {
+            match self.first_success(forwarded, limit).await {
                 Ok(answer) => return Ok(Some(answer)),
-                Err(refused) => last = refused.unwrap_or(last),
+                Err(refused) => last_error = refused.unwrap_or(last_error),
             }
             if link.has_replica() {
                 return Ok(None);
             }
         }
-        Err(last)
+        Err(last_error)
     }
 
-    /// The first successful response, or else the last error, if any. Requests are staggered, so that a frozen agent
+    /// The first successful response, or else the last error, if any. Requests are staggered, so that a stalled agent
     /// does not block the next.
-    async fn first(&self, forwarded: Forwarded, limit: Duration) -> Result<R, Option<Status>> {
+    async fn first_success(&self, forwarded: Forwarded, limit: Duration) -> Result<R, Option<Status>> {
         let deadline = Instant::now() + limit;
         let mut others: VecDeque<SocketAddr> = self.addresses().collect();
-        let (mut pending, mut last) = (FuturesUnordered::new(), None);
+        let mut pending = FuturesUnordered::new();
+        let mut last_error = None;
         loop {
             if let Some(address) = others.pop_front() {
-                pending.push(self.ask(address, forwarded));
+                pending.push(self.send(address, forwarded));
             }
             let reply = tokio::select! {
                 reply = pending.next() => reply,
                 () = sleep(STAGGER_DELAY), if !others.is_empty() => continue,
                 () = sleep_until(deadline) => {
-                    return Err(last.or(Some(Status::unavailable("no other agent answered in time"))));
+                    return Err(last_error.or(Some(Status::unavailable("no other agent answered in time"))));
                 }
             };
             match reply {
                 Some(Ok(answer)) => return Ok(answer),
-                Some(Err(refused)) => last = Some(refused),
-                None => return Err(last),
+                Some(Err(refused)) => last_error = Some(refused),
+                None => return Err(last_error),
             }
         }
     }

@@ -4,7 +4,7 @@ use api::{Stale, refusal::rejected, v1};
 use host::{clock, secrets::store::Store};
 use model::{
     ServiceName,
-    fleet::{Act, Reply},
+    fleet::{Mutation, Reply},
 };
 use tonic::Status;
 
@@ -12,7 +12,7 @@ use super::{
     answers::service_name,
     dispatch::{Dispatcher, Incoming},
     routing::Client,
-    started::started,
+    started::push_response,
 };
 use crate::{grpc::auth::scope, secrets, status::find_service};
 
@@ -51,7 +51,8 @@ impl Dispatcher {
         &self,
         request: v1::StoreSecretsRequest,
     ) -> Result<v1::StoreSecretsResponse, Status> {
-        let (service, agent) = (service_name(&request.service)?, &self.context().settings.agent);
+        let service = service_name(&request.service)?;
+        let agent = &self.context().settings.agent;
         if request.host != agent.host.as_str() {
             return Err(rejected(format!("this is the agent of {}", agent.host), None));
         }
@@ -59,8 +60,8 @@ impl Dispatcher {
             return Err(rejected(format!("{} takes no secrets, because {why}", agent.host), None));
         }
         api::check_secret_values(&request.values).map_err(|problem| rejected(problem, None))?;
-        let (store, values) =
-            (Store::of(&agent.state_dir, &service), secrets::transfer::from_wire(request.values));
+        let store = Store::of(&agent.state_dir, &service);
+        let values = secrets::transfer::from_wire(request.values);
         if atomicfile::blocking(|| store.would_overflow(&values)) {
             let text = format!(
                 "the values of {service} would have more than {} KiB in all",
@@ -78,16 +79,16 @@ impl Dispatcher {
         incoming: Incoming<v1::ChangeSecretsRequest>,
     ) -> Result<v1::ChangeSecretsResponse, Status> {
         let services = [std::slice::from_ref(&incoming.message.service), &incoming.message.also].concat();
-        let incoming = incoming.try_map(Act::try_from)?;
-        incoming.check_scope(&scope::of_act(&incoming.message))?;
+        let incoming = incoming.try_map(Mutation::try_from)?;
+        incoming.check_scope(&scope::of_mutation(&incoming.message))?;
         self.check_readable(&incoming.message).await?;
         let (revision, reply) = self.execute(incoming).await?;
         let mut response = v1::ChangeSecretsResponse { revision: revision.0, ..Default::default() };
         if reply != Reply::Done {
             let rollouts =
-                self.add_warnings(response.started.insert(started(&reply, None)?), &services).await;
+                self.add_warnings(response.started.insert(push_response(&reply, None)?), &services).await;
             let restarted: Vec<String> = rollouts.into_iter().map(|rollout| rollout.service).collect();
-            // The lookup may have timed out.
+            // The list is empty if looking up the rollouts timed out. Report the requested services in that case.
             response.restarted = if restarted.is_empty() { services } else { restarted };
         }
         Ok(response)

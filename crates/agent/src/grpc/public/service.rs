@@ -5,7 +5,7 @@ use api::{Call, Operation, Texts, refusal, serve_operations, v1};
 use model::{
     HostId,
     fleet::{
-        Act, Reply,
+        Mutation, Reply,
         Request::{GrantSecrets, SetPolicy},
     },
 };
@@ -33,17 +33,17 @@ type RpcResult<T> = Result<Response<T>, Status>;
 impl Dispatcher {
     /// Handles an operation that starts no rollout.
     async fn serve(&self, request: Request<Operation>) -> RpcResult<v1::OperateResponse> {
-        let is_private = require_private(&request);
+        let privacy_check = require_private(&request);
         self.handle_for(request.get_ref().call(), request, Operation::service, |incoming| async {
-            let incoming = incoming.try_map(Act::try_from)?;
-            incoming.check_scope(&scope::of_act(&incoming.message))?;
+            let incoming = incoming.try_map(Mutation::try_from)?;
+            incoming.check_scope(&scope::of_mutation(&incoming.message))?;
             match &incoming.message {
-                Act::RequireTls { required, .. } => self.check_all_have_tls(*required).await?,
-                Act::Ban { ban, .. } => self.check_enforceable(ban).await?,
-                Act::Ask { service, by, request: SetPolicy { policy } } => {
+                Mutation::RequireTls { required, .. } => self.check_all_have_tls(*required).await?,
+                Mutation::Ban { ban, .. } => self.check_enforceable(ban).await?,
+                Mutation::Request { service, by, request: SetPolicy { policy } } => {
                     self.check_policy(service, policy, by.rights).await?;
                 }
-                Act::Ask { request: GrantSecrets(_), .. } => is_private?,
+                Mutation::Request { request: GrantSecrets(_), .. } => privacy_check?,
                 _ => (),
             }
             self.check_readable(&incoming.message).await?;
@@ -62,7 +62,8 @@ impl Dispatcher {
         incoming.audit.announce();
         let v1::ClusterBootstrapRequest { without, by } = incoming.message.clone();
         let by = api::parse_operator(by)?;
-        // If no host is left out, this only makes the agent query the others again, so it needs no reason.
+        // With an empty `without`, the call only makes the agent query the other hosts again, so the operator need not
+        // give a reason.
         let by = if without.is_empty() { by } else { incoming.by(by)? };
         let parse_host = |host: &String| {
             host.parse::<HostId>().map_err(|error| refusal::rejected(error.to_string(), None))
@@ -83,7 +84,7 @@ impl Dispatcher {
         let agent_key = self.context().trust.as_ref().and_then(|trust| trust.credentials.own_key());
         v1::WhoAmIResponse {
             name: caller.name,
-            known_by: caller.known_by,
+            known_by: caller.auth_method,
             role: principal.role().to_string(),
             answered_by: self.context().settings.agent.host.to_string(),
             services: services.into_iter().flatten().map(ToString::to_string).collect(),
@@ -183,7 +184,7 @@ impl Deployinator for Dispatcher {
 
     async fn rollback(&self, request: Request<v1::RollbackRequest>) -> RpcResult<v1::PushResponse> {
         let handler = |incoming: Incoming<_>| async {
-            self.start_rollout(incoming.try_map(Act::try_from)?, None).await
+            self.start_rollout(incoming.try_map(Mutation::try_from)?, None).await
         };
         self.handle_for(Call::Rollback, request, |it| Some(&it.service), handler).await
     }
@@ -200,25 +201,25 @@ impl Deployinator for Dispatcher {
 
     async fn restart(&self, request: Request<v1::RestartRequest>) -> RpcResult<v1::PushResponse> {
         let handler = |incoming: Incoming<_>| async {
-            self.start_rollout(incoming.try_map(Act::try_from)?, None).await
+            self.start_rollout(incoming.try_map(Mutation::try_from)?, None).await
         };
         self.handle_for(Call::Restart, request, |it| Some(&it.service), handler).await
     }
 
     async fn reboot(&self, request: Request<v1::RebootRequest>) -> RpcResult<v1::PushResponse> {
         let handler = |incoming: Incoming<_>| async {
-            self.start_rollout(incoming.try_map(Act::try_from)?, None).await
+            self.start_rollout(incoming.try_map(Mutation::try_from)?, None).await
         };
         self.handle_for(Call::Reboot, request, |_| Some(api::SYSTEM), handler).await
     }
 
     async fn witness(&self, request: Request<v1::WitnessRequest>) -> RpcResult<v1::WitnessResponse> {
-        let ends = request.remote_addr().zip(request.local_addr());
+        let addresses = request.remote_addr().zip(request.local_addr());
         self.handle_for(
             Call::Witness,
             request,
             |_| Some(api::SYSTEM),
-            |it| self.take_witness(it.message, ends),
+            |it| self.handle_witness(it.message, addresses),
         )
         .await
     }
@@ -294,8 +295,8 @@ impl Deployinator for Dispatcher {
         &self,
         request: Request<v1::StoreSecretsRequest>,
     ) -> RpcResult<v1::StoreSecretsResponse> {
-        let is_private = require_private(&request);
-        let handler = async |it: Incoming<_>| is_private.and_then(|()| self.receive_secrets(it.message));
+        let privacy_check = require_private(&request);
+        let handler = async |it: Incoming<_>| privacy_check.and_then(|()| self.receive_secrets(it.message));
         self.handle_for(Call::StoreSecrets, request, |it| Some(&it.service), handler).await
     }
 
@@ -303,9 +304,9 @@ impl Deployinator for Dispatcher {
         &self,
         request: Request<v1::ChangeSecretsRequest>,
     ) -> RpcResult<v1::ChangeSecretsResponse> {
-        let is_private = require_private(&request);
+        let privacy_check = require_private(&request);
         let handler = |incoming| async {
-            is_private?;
+            privacy_check?;
             self.start_secrets_change(incoming).await
         };
         self.handle_for(Call::ChangeSecrets, request, |it| Some(&it.service), handler).await

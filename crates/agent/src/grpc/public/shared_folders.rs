@@ -23,18 +23,18 @@ impl Dispatcher {
         for service in push.services() {
             for (folder, other) in sharing.partners(service) {
                 let folder = folder.display();
-                let own = hosts_of(service);
-                let theirs = hosts_of(other);
-                if theirs.is_empty() {
+                let own_hosts = hosts_of(service);
+                let other_hosts = hosts_of(other);
+                if other_hosts.is_empty() {
                     continue;
                 }
                 let is_repeated = service > other && push.services().any(|pushed| pushed == other);
-                if !is_repeated && own.union(&theirs).count() > 1 {
+                if !is_repeated && own_hosts.union(&other_hosts).count() > 1 {
                     warnings.push(format!(
                         "each host has its own persistent folder {folder}, so {service} ({}) and {other} ({}) share \
                          files only on the same host. Run both on one host, or keep the data on a server",
-                        list(own),
-                        list(theirs)
+                        list(own_hosts),
+                        list(other_hosts)
                     ));
                 }
             }

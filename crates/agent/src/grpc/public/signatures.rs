@@ -4,7 +4,7 @@
 use api::{refusal, v1};
 use model::{
     ReleaseId,
-    fleet::{Act, Request},
+    fleet::{Mutation, Request},
     signature::Statement,
 };
 use ports::fault::Chain;
@@ -24,17 +24,18 @@ impl Dispatcher {
         let content = match request.content {
             Some(content) => content,
             None => self.context().store.content_to_sign(&release).await.map_err(|fault| {
-                let next =
+                let hint =
                     "pass the digest with --content, or use an agent whose host has fetched the release";
-                refusal::rejected(format!("{}: {}", settings.agent.host, Chain(&fault)), Some(next))
+                refusal::rejected(format!("{}: {}", settings.agent.host, Chain(&fault)), Some(hint))
             })?,
         };
         Ok(v1::StatementResponse { cluster: settings.cluster.name.to_string(), content })
     }
 
     /// Refuses a signature that is not from one of this host's allowed signers.
-    pub(crate) async fn check_signature(&self, act: &Act) -> Result<(), Status> {
-        let Act::Ask { service, request: Request::Sign { release, signature }, .. } = act else {
+    pub(crate) async fn check_signature(&self, mutation: &Mutation) -> Result<(), Status> {
+        let Mutation::Request { service, request: Request::Sign { release, signature }, .. } = mutation
+        else {
             return Ok(());
         };
         let settings = self.context().configuration.settings();
@@ -47,17 +48,18 @@ impl Dispatcher {
             release: release.clone(),
             content: signature.content.clone(),
         };
-        let (host, state) = (&settings.agent.host, &self.context().state);
+        let host = &settings.agent.host;
+        let state = &self.context().state;
         let dir = if service.is_system() { state.path().to_owned() } else { state.service_path(service) };
         match keygen::verify(&rule.signers, &dir, &statement, &signature.armored).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(why)) => {
-                let next = format!("sign with a key that {} on {host} allows", rule.signers.display());
-                Err(refusal::rejected(format!("{host} does not accept the signature: {why}"), Some(&next)))
+                let hint = format!("sign with a key that {} on {host} allows", rule.signers.display());
+                Err(refusal::rejected(format!("{host} does not accept the signature: {why}"), Some(&hint)))
             }
             Err(fault) => {
-                let next = format!("run `deployinatord check` on {host}");
-                Err(refusal::rejected(format!("{host}: {}", Chain(&fault)), Some(&next)))
+                let hint = format!("run `deployinatord check` on {host}");
+                Err(refusal::rejected(format!("{host}: {}", Chain(&fault)), Some(&hint)))
             }
         }
     }

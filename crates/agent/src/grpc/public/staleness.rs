@@ -46,7 +46,7 @@ async fn voters(membership: &Membership) -> Vec<(HostId, SocketAddr)> {
             listed.into_iter().filter(|it| members.contains(&it.address)).map(|it| (it.host, it.address)),
         );
     }
-    voters.retain(|(_, address)| *address != link.me());
+    voters.retain(|(_, address)| *address != link.own_address());
     voters
 }
 
@@ -55,20 +55,21 @@ async fn is_missing(membership: &Membership, address: SocketAddr) -> bool {
         return true;
     }
     let link = &membership.link;
-    let asked = survey::ask_one(&membership.context, link.cluster(), address, link.connections().to(address));
-    let Ok(Some(SurveyResponse::Holds { holds, .. })) = timeout(HEALTH_CHECK_TIMEOUT, asked).await else {
+    let query =
+        survey::query_one(&membership.context, link.cluster(), address, link.connections().get(address));
+    let Ok(Some(SurveyResponse::Log { log, .. })) = timeout(HEALTH_CHECK_TIMEOUT, query).await else {
         return false;
     };
-    // After `reset-cluster`, the host answers as another node.
+    // After `reset-cluster`, the host answers with a new node id, so the voter that it used to be is missing.
     let raft = link.node().status().borrow().clone();
-    !raft.voters.is_empty() && raft.voters.keys().all(|node| node.as_str() != holds.node)
+    !raft.voters.is_empty() && raft.voters.keys().all(|node| node.as_str() != log.node)
 }
 
-/// Whether an agent responds. Connecting is not enough, because the kernel also accepts connections for a frozen agent.
+/// Whether an agent responds. Connecting is not enough: the kernel accepts connections even for a stalled agent.
 pub(super) fn responds(membership: &Membership, address: SocketAddr) -> impl Future<Output = bool> + use<> {
-    let mut client = HealthClient::new(membership.link.connections().to(address));
+    let mut client = HealthClient::new(membership.link.connections().get(address));
     async move {
-        let reached = timeout(HEALTH_CHECK_TIMEOUT, client.check(HealthCheckRequest::default())).await;
-        matches!(reached, Ok(Ok(_)))
+        let response = timeout(HEALTH_CHECK_TIMEOUT, client.check(HealthCheckRequest::default())).await;
+        matches!(response, Ok(Ok(_)))
     }
 }

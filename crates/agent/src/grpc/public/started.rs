@@ -11,10 +11,11 @@ use super::dispatch::Dispatcher;
 
 /// The request is already committed, so its response must not wait long for details.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
-/// An open rollout is among the newest, unless many pushes have replaced each other in the queue.
+/// How many of the newest rollouts to search. An unfinished rollout is among them, unless many pushes have replaced
+/// each other in the queue.
 const LOOKUP_DEPTH: u32 = 5;
 
-pub(super) fn started(reply: &Reply, release: Option<Release>) -> Result<v1::PushResponse, Status> {
+pub(super) fn push_response(reply: &Reply, release: Option<Release>) -> Result<v1::PushResponse, Status> {
     let (rollout, joined) = match reply {
         Reply::Accepted(rollout) => (rollout.0, false),
         Reply::Joined(rollout) => (rollout.0, true),
@@ -26,16 +27,17 @@ pub(super) fn started(reply: &Reply, release: Option<Release>) -> Result<v1::Pus
 }
 
 impl Dispatcher {
-    /// Adds the warnings that the fleet has recorded for the rollout. Returns its record in each service that has it.
+    /// Adds the rollout's recorded warnings to `response`. Returns the rollout's record from each of `services` in
+    /// which it was found.
     pub(super) async fn add_warnings(
         &self,
-        started: &mut v1::PushResponse,
+        response: &mut v1::PushResponse,
         services: &[String],
     ) -> Vec<v1::Rollout> {
-        let lookups = services.iter().map(|service| self.find_rollout(service, started.rollout));
+        let lookups = services.iter().map(|service| self.find_rollout(service, response.rollout));
         let rollouts: Vec<v1::Rollout> = join_all(lookups).await.into_iter().flatten().collect();
-        let current = rollouts.iter().filter(|rollout| !started.joined || rollout.exit_code().is_none());
-        started.warnings = current.flat_map(|rollout| rollout.warnings.clone()).collect();
+        let current = rollouts.iter().filter(|rollout| !response.joined || rollout.exit_code().is_none());
+        response.warnings = current.flat_map(|rollout| rollout.warnings.clone()).collect();
         rollouts
     }
 

@@ -61,7 +61,7 @@ impl StatusCache {
         A: Future<Output = Result<v1::StatusResponse, Status>> + Send + 'static,
     {
         let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
-        let existing = entries.get(&service).filter(|existing| 0 < existing.status.receiver_count());
+        let existing = entries.get(&service).filter(|existing| existing.status.receiver_count() > 0);
         if let Some(Entry { status, refresh_now }) = existing {
             let mut status = status.subscribe();
             // A new subscriber gets the cached status at once.
@@ -82,17 +82,17 @@ where
     F: Fn() -> A,
     A: Future<Output = Result<v1::StatusResponse, Status>>,
 {
-    while 0 < status.receiver_count() {
+    while status.receiver_count() > 0 {
         let hosts = state.borrow().present().count();
         let factor = u32::try_from(1 + status.receiver_count() / WATCHERS_PER_STEP + hosts / HOSTS_PER_STEP)
             .unwrap_or(u32::MAX);
         let started = Instant::now();
         state.mark_unchanged();
-        if let Ok(now) = fetch().await {
+        if let Ok(current) = fetch().await {
             status.send_if_modified(|last| {
-                let is_changed = last.as_deref() != Some(&now);
+                let is_changed = last.as_deref() != Some(&current);
                 if is_changed {
-                    *last = Some(Arc::new(now));
+                    *last = Some(Arc::new(current));
                 }
                 is_changed
             });

@@ -24,7 +24,8 @@ use crate::distribution::{
     uploads::{parse_key, unsupported},
 };
 
-/// How long to look for a leader if the push can do without an upload. The push itself then looks for longer.
+/// How long to wait for a leader if this host already has the source, so that an upload may be unnecessary. The push
+/// that follows waits longer.
 const QUICK_LEADER_TIMEOUT: Duration = Duration::from_millis(700);
 /// The timeout for asking hosts whether they have the source. It is long, because each must hash the directory.
 const SOURCE_SURVEY_TIMEOUT: Duration = Duration::from_secs(50);
@@ -48,23 +49,25 @@ impl Dispatcher {
         incoming.audit.set_source(&push.source);
         let membership = self.membership()?;
         check_declared(&membership, &push)?;
-        let (distribution, me) = (&membership.distribution, membership.link.host());
+        let distribution = &membership.distribution;
+        let me = membership.link.host();
         let in_place = |in_place| Ok(v1::PlanUploadResponse { in_place, ..Default::default() });
         let may_read = self.check_source(&incoming, &push).is_ok();
         if check.release.is_empty() {
             // The agent may be able to read a directory that the client cannot.
             return in_place(may_read && Path::new(&push.source).is_dir());
         }
-        let is_here = !force && may_read && distribution.check(&check).await?.present;
-        let limit = if is_here { QUICK_LEADER_TIMEOUT } else { LEADER_TIMEOUT };
+        let has_local_source = !force && may_read && distribution.check(&check).await?.present;
+        let limit = if has_local_source { QUICK_LEADER_TIMEOUT } else { LEADER_TIMEOUT };
         let mut hosts = match distribution.describe(&push.service, limit).await {
             Ok(info) => info.hosts,
-            Err(_) if is_here => return in_place(true),
+            Err(_) if has_local_source => return in_place(true),
             Err(status) if status.code() == Code::Unimplemented => return Ok(unsupported(status.message())),
             Err(status) => return Err(self.leader_failure(&status).await),
         };
         hosts.retain(|peer| peer.host != *me);
-        if is_here && have_source(&distribution.survey(&hosts, &check, SOURCE_SURVEY_TIMEOUT).await) {
+        if has_local_source && have_source(&distribution.survey(&hosts, &check, SOURCE_SURVEY_TIMEOUT).await)
+        {
             return Ok(distribution.plan_in_place(&push.service, &check.release).await);
         }
         if self.context().configuration.settings().release_rules(&push.service).is_some() {
@@ -107,7 +110,8 @@ impl Dispatcher {
         Ok(membership.distribution.connect(seed).upload(request).await?.into_inner())
     }
 
-    /// Does not forward the call, because a host gets no releases of services that it does not run.
+    /// Streams a release from this host's store. The call is never forwarded, because a host must not receive releases
+    /// of services that it does not run.
     pub(super) async fn send_release(
         &self,
         incoming: Incoming<v1::DownloadRequest>,
@@ -140,7 +144,8 @@ impl Dispatcher {
         Ok(v1::CountCopiesResponse { hosts, offered: info.offered.contains_key(&release) })
     }
 
-    /// Release ids are public, so the id alone is not enough: the release must have been uploaded or pushed for this service.
+    /// Looks up an uploaded release. Release ids are public, so knowing an id is not enough: the release must have been
+    /// uploaded or pushed for this service.
     pub(super) async fn resolve_upload(
         &self,
         service: &ServiceName,
@@ -152,8 +157,8 @@ impl Dispatcher {
             if let Some(release) = info.pushed.get(&id).or(info.offered.get(&id)) {
                 return Ok(release.clone());
             }
-            // A new leader has no offers until the seeds repeat them.
-            if LEADER_TIMEOUT < began.elapsed() {
+            // Retry for a while: a new leader knows of no uploads until the hosts that received them offer them again.
+            if began.elapsed() > LEADER_TIMEOUT {
                 let text = format!(
                     "{id} was not uploaded for {service}, or the upload has expired: a host keeps its last \
                      {MAX_OFFERS_PER_HOST} uploads for ten minutes"

@@ -1,4 +1,5 @@
-//! Lets a CLI client act as the witness of a fleet's only host.
+//! Lets a CLI client act as the witness of a fleet's only host: it confirms that the host is still reachable after a
+//! system change.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -11,17 +12,18 @@ use crate::system::witness;
 const LONG_POLL: Duration = Duration::from_secs(10);
 
 impl Dispatcher {
-    /// `ends` has the remote and the local address of a TCP connection.
-    pub(super) async fn take_witness(
+    /// `addresses` has the remote and the local address of a TCP connection.
+    pub(super) async fn handle_witness(
         &self,
         request: v1::WitnessRequest,
-        ends: Option<(SocketAddr, SocketAddr)>,
+        addresses: Option<(SocketAddr, SocketAddr)>,
     ) -> Result<v1::WitnessResponse, Status> {
-        // Check only before the trial: during it the old system's settings apply, but this agent has the new ones.
+        // Check the settings only on the empty request that precedes the trial of a new system. The trial follows the
+        // old system's settings, but by then this agent has loaded the new system's.
         if request == v1::WitnessRequest::default() {
             self.check_needs_witness()?;
         }
-        if ends.is_none_or(|(remote, local)| {
+        if addresses.is_none_or(|(remote, local)| {
             remote.ip().to_canonical().is_loopback() || remote.ip() == local.ip()
         }) {
             return Err(refusal::rejected(

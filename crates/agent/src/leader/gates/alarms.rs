@@ -67,8 +67,10 @@ pub(crate) async fn run(context: &Arc<Context>, link: &Link) {
 async fn poll(context: Arc<Context>, link: Link, queries: watch::Receiver<AlarmQuery>) {
     let mut logged: Option<AlarmReading> = None;
     loop {
-        let (query, settings) = (queries.borrow().clone(), context.configuration.settings());
-        let (settings, asked_at) = (&settings.alarms, clock::now());
+        let query = queries.borrow().clone();
+        let settings = context.configuration.settings();
+        let settings = &settings.alarms;
+        let asked_at = clock::now();
         let fleet = link.node().state().borrow().clone();
         let (reading, value) = context.adapters.read_alarm(&query, &fleet, settings).await;
         drop(fleet);

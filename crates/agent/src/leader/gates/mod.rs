@@ -17,9 +17,9 @@ use crate::{
     tasks::Periodic,
 };
 
-/// Refuses a policy with a window that cannot open, or with an alarm that this host's files do not allow.
+/// Refuses a policy with a window that cannot open, or with an alarm that this host's configuration does not allow.
 pub(crate) fn check_policy(policy: &Policy, settings: &Settings) -> Result<(), String> {
-    let gates = policy.gates.iter().filter_map(|gate| match sight_window(gate.window.as_ref()?) {
+    let gates = policy.gates.iter().filter_map(|gate| match read_window(gate.window.as_ref()?) {
         WindowReading::Unreadable { reason } => Some(format!("gate {}: {reason}", gate.name)),
         WindowReading::Open { .. } | WindowReading::Closed { .. } => None,
     });
@@ -32,12 +32,12 @@ pub(crate) fn check_policy(policy: &Policy, settings: &Settings) -> Result<(), S
 }
 
 /// The state of a window now, by this host's clock.
-pub(crate) fn sight_window(window: &Window) -> WindowReading {
+pub(crate) fn read_window(window: &Window) -> WindowReading {
     schedule::read(window, clock::wall())
 }
 
-/// Wakes the planner, which reads the windows before each plan. This keeps `status` current while a rollout waits for
-/// something else, and notices a clock that was set.
+/// Periodically wakes the planner, which reads the time windows before each plan. This keeps `status` current while a
+/// rollout waits for something else, and picks up changes to the system clock.
 pub(super) struct WindowRefresh {
     pub(super) link: Link,
     pub(super) leadership: Leadership,

@@ -1,7 +1,7 @@
 //! Polls the release channels, where CI publishes its latest release, and pushes new releases.
 //!
-//! Each pointer is pushed once, even across leader changes, because the fleet machine decides whether it is new. An
-//! unreadable channel affects nothing else.
+//! A channel holds a pointer: a small document that names a release. Each pointer is pushed once, even across leader
+//! changes, because the fleet machine decides whether it is new. An unreadable channel affects nothing else.
 
 mod poller;
 
@@ -26,7 +26,7 @@ use crate::{
     context::Context,
     distribution::Distribution,
     services::first_policy,
-    status::channels::{channels, followed},
+    status::channels::{channels, followed_channel},
 };
 
 /// How long to wait for a new cluster's hosts to enrol before pushing the first release to those that have.
@@ -49,13 +49,14 @@ pub(super) async fn run(
     let mut reloads = context.configuration.reloads();
     let mut tasks = JoinSet::new();
     let mut pollers: BTreeMap<ServiceName, (String, Duration, AbortHandle)> = BTreeMap::new();
-    let (mut differing, mut untrusted) = (BTreeSet::new(), BTreeSet::new());
+    let mut differing = BTreeSet::new();
+    let mut untrusted = BTreeSet::new();
     loop {
         let fleet = state.borrow_and_update().clone();
         let mut declared = BTreeMap::new();
         for service in fleet.services.keys() {
-            let url = followed(&fleet, service);
-            let differs = 1 < channels(&fleet, service).len();
+            let url = followed_channel(&fleet, service);
+            let differs = channels(&fleet, service).len() > 1;
             if differs && differing.insert(service.clone()) {
                 let channel = url.as_deref().unwrap_or("none");
                 warn!(%service, channel, "hosts declare different channels, or some declare none: using the most common declaration");
@@ -103,11 +104,17 @@ pub(super) async fn run(
                     poll,
                 );
                 let name = format!("{TASK_PREFIX}{service}");
-                let (own_context, link, service) = (context.clone(), link.clone(), service.clone());
+                let own_context = context.clone();
+                let link = link.clone();
+                let service = service.clone();
                 let follow = async move |task| {
-                    // The channel's first release would keep the first policy from applying.
-                    let _ =
-                        timeout(ENROLMENT_TIMEOUT, first_policy::settle(&own_context, &link, &service)).await;
+                    // Apply the service's initial policy first: it no longer applies once the channel has pushed a
+                    // release.
+                    let _ = timeout(
+                        ENROLMENT_TIMEOUT,
+                        first_policy::ensure_applied(&own_context, &link, &service),
+                    )
+                    .await;
                     poller.run(task).await;
                 };
                 (url, poll, tasks.spawn(context.tasks.run(name, follow)))
@@ -127,7 +134,7 @@ pub(super) async fn run(
 async fn wait_for_hosts(state: &mut watch::Receiver<Arc<Fleet>>, expected: usize) {
     let is_ready = |fleet: &Arc<Fleet>| {
         let rolled_out = fleet.services.values().any(|service| !service.rollouts.is_empty());
-        // A host declares no services while it waits for their adoption.
+        // Skip hosts that declare no services: they may be waiting for the cluster to adopt their existing ones.
         rolled_out || fleet.present().filter(|(_, host)| !host.services.is_empty()).count() >= expected
     };
     let _ = timeout(ENROLMENT_TIMEOUT, state.wait_for(is_ready)).await;
@@ -136,24 +143,27 @@ async fn wait_for_hosts(state: &mut watch::Receiver<Arc<Fleet>>, expected: usize
 /// Whether `url` must be ignored because only one non-voter declares it. Such a host must not choose the release of
 /// other hosts, or make the leader read its local files and ports.
 fn is_untrusted(fleet: &Fleet, service: &ServiceName, url: &str, members: &[HostId]) -> bool {
-    let mut hosts =
-        fleet.declaring(service).filter(|(_, here)| here.declaration.channel.as_deref() == Some(url));
+    let mut hosts = fleet
+        .hosts_declaring(service)
+        .filter(|(_, host_service)| host_service.declaration.channel.as_deref() == Some(url));
     let is_lone = matches!((hosts.next(), hosts.next()), (Some((host, _)), None) if !members.contains(host));
     let is_remote = url.starts_with("s3://") || url.starts_with("https://");
-    is_lone && (!is_remote || 1 < fleet.declaring(service).count())
+    is_lone && (!is_remote || fleet.hosts_declaring(service).count() > 1)
 }
 
 /// The poll interval from this host's configuration if it declares the same channel, or else the default.
 fn poll_interval(settings: &Settings, service: &ServiceName, url: &str) -> Duration {
-    let own = settings.release_rules(service).and_then(|rules| rules.channel);
-    own.filter(|own| own.url.to_string() == url).map_or(DEFAULTS.channel_poll, |own| own.poll)
+    let configured = settings.release_rules(service).and_then(|rules| rules.channel);
+    configured
+        .filter(|configured| configured.url.to_string() == url)
+        .map_or(DEFAULTS.channel_poll, |configured| configured.poll)
 }
 
 #[cfg(test)]
 mod tests {
     use model::{
         Revision,
-        fleet::{Act, Command, Declaration, Enrolment, SUPPORTED_LEVEL},
+        fleet::{Command, Declaration, Enrolment, Mutation, SUPPORTED_LEVEL},
         time::WallTime,
     };
 
@@ -175,29 +185,29 @@ mod tests {
                 beside_fallback: false,
                 declines_jobs: false,
             };
-            let act = Act::Enrol(Enrolment {
+            let mutation = Mutation::Enrol(Enrolment {
                 host: format!("h{number}").parse().unwrap(),
                 state: number.to_string(),
                 address: format!("10.0.0.{number}:7400").parse().unwrap(),
                 zone: None,
                 declares: BTreeMap::from([(web.clone(), declaration)]),
                 level: SUPPORTED_LEVEL,
-                obeyed: None,
+                ledger_incarnation: None,
                 migrated: BTreeMap::new(),
                 migrated_before: BTreeMap::new(),
                 holdings: BTreeMap::new(),
                 system: None,
             });
-            let command = Command { proposer: "p".into(), sequence: number, at: WallTime(0), act };
+            let command = Command { proposer: "p".into(), sequence: number, at: WallTime(0), mutation };
             fleet.apply(Revision(number), &command);
-            followed(&fleet, &web)
+            followed_channel(&fleet, &web)
         };
         assert_eq!(enrol(1, None), None);
         assert_eq!(enrol(2, Some("file:/b")), None, "one of two is not a majority");
         assert_eq!(enrol(3, Some("file:/b")).as_deref(), Some("file:/b"));
         assert_eq!(enrol(4, Some("file:/a")).as_deref(), Some("file:/b"));
         assert_eq!(enrol(5, Some("file:/a")).as_deref(), Some("file:/a"), "a tie goes to the first by name");
-        assert_eq!(enrol(6, None), None, "no channel wins a tie");
+        assert_eq!(enrol(6, None), None, "hosts without a channel should win a tie");
         enrol(7, Some("s3://c/web"));
         assert!(is_untrusted(&fleet, &web, "s3://c/web", &[]));
         assert!(!is_untrusted(&fleet, &web, "s3://c/web", &["h7".parse().unwrap()]));

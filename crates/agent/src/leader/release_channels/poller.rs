@@ -6,14 +6,17 @@ use api::v1;
 use channel::Pointer;
 use model::{
     Backoff, ServiceName,
-    fleet::{Act, ChannelReading, ChannelState, Found, LEVEL_3, LEVEL_4, Operator, Refusal, Reply, Request},
+    fleet::{
+        ChannelReading, ChannelState, LEVEL_3, LEVEL_4, Mutation, Operator, Refusal, Reply, Request,
+        ResolvedContent,
+    },
     output::redact,
 };
 use ports::{
     Channel, Fault,
     channel::{Address, Poll},
     fault::Chain,
-    store::NotARelease,
+    store::ResolveSourceError,
 };
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info, warn};
@@ -30,7 +33,7 @@ use crate::{
 };
 use host::store::sources;
 
-/// Longer than the limit for a web server, whose own error names the step that took too long.
+/// Longer than an HTTP channel's own timeout, so that its error is reported, which names the step that took too long.
 const POLL_TIMEOUT: Duration = channel::POINTER_TIMEOUT.saturating_add(Duration::from_secs(5));
 /// How long to wait for an archive before telling the fleet that it is still being fetched.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -47,7 +50,7 @@ pub(super) struct ChannelPoller {
     distribution: Arc<Distribution>,
     service: ServiceName,
     url: String,
-    poll: Duration,
+    interval: Duration,
     channel: Option<Arc<dyn Channel>>,
     /// The version tag of the last content read, for conditional polls.
     tag: Option<String>,
@@ -66,10 +69,12 @@ impl ChannelPoller {
         distribution: Arc<Distribution>,
         service: ServiceName,
         url: &str,
-        poll: Duration,
+        interval: Duration,
     ) -> Self {
         let url = url.to_owned();
-        let (channel, tag, pending) = (None, None, None);
+        let channel = None;
+        let tag = None;
+        let pending = None;
         Self {
             link,
             leadership,
@@ -77,7 +82,7 @@ impl ChannelPoller {
             distribution,
             service,
             url,
-            poll,
+            interval,
             channel,
             tag,
             pending,
@@ -93,13 +98,14 @@ impl ChannelPoller {
             failures = if result.is_err() { failures + 1 } else { 0 };
             task.record(result.as_ref().err());
             self.record_result(result.err());
-            sleep(pause(self.poll, failures)).await;
+            sleep(pause(self.interval, failures)).await;
         }
     }
 
     /// Records the poll's result. Logs above debug level only when the channel starts failing or recovers.
     fn record_result(&mut self, error: Option<String>) {
-        let (service, channel) = (&self.service, &self.url);
+        let service = &self.service;
+        let channel = &self.url;
         match (&error, self.is_failing) {
             (Some(why), false) => warn!(%service, channel, why, "the channel cannot be read"),
             (None, true) => info!(%service, channel, "the channel can be read again"),
@@ -112,7 +118,7 @@ impl ChannelPoller {
 
     /// Polls the channel and pushes the release if it is new.
     async fn poll_once(&mut self) -> Result<(), String> {
-        let before = self.recorded().map(|recorded| recorded.mark);
+        let before = self.recorded().map(|recorded| recorded.fingerprint);
         let channel = self.channel().await?;
         let result = timeout(POLL_TIMEOUT, channel.poll(self.tag.as_deref())).await;
         match result
@@ -139,13 +145,14 @@ impl ChannelPoller {
             .get(&self.service)
             .is_some_and(|it| it.stopped.is_some());
         let Some(bytes) = self.pending.clone().filter(|_| !is_stopped) else { return Ok(()) };
-        let mark = channel::mark(&bytes);
-        // A backup stores the channel's URL without its token. Pushing that pointer again could undo a rollback.
+        let fingerprint = channel::fingerprint(&bytes);
+        // A backup stores the channel's URL without its token, so also look for a record under the redacted URL.
+        // Otherwise the same pointer would be pushed again after a restore, which could undo a rollback.
         let known = self
             .recorded()
-            .or_else(|| self.recorded_for(&redact(&self.url)).filter(|recorded| !recorded.open));
-        let known = known.filter(|recorded| recorded.mark == mark);
-        if known.as_ref().is_some_and(|recorded| !recorded.open) {
+            .or_else(|| self.recorded_for(&redact(&self.url)).filter(|recorded| !recorded.retryable));
+        let known = known.filter(|recorded| recorded.fingerprint == fingerprint);
+        if known.as_ref().is_some_and(|recorded| !recorded.retryable) {
             self.publish(&bytes, None);
             self.pending = None;
             return Ok(());
@@ -153,22 +160,32 @@ impl ChannelPoller {
         if self.retry.0.is_some_and(|at| Instant::now() < at) {
             return Ok(());
         }
-        let found = match Pointer::read(&bytes) {
+        let resolution = match Pointer::read(&bytes) {
             Ok(pointer) => self.resolve_pointer(pointer).await,
-            Err(unfit) => Found::Unfit { reason: sanitize(&unfit.to_string()) },
+            Err(problem) => ResolvedContent::Unusable { reason: sanitize(&problem.to_string()) },
         };
-        let unfit = if let Found::Unfit { reason } = &found { Some(reason.clone()) } else { None };
-        self.publish(&bytes, unfit);
-        if known.is_none() || matches!(found, Found::Release { .. }) {
-            self.propose(ChannelReading { channel: self.url.clone(), before, mark, found }).await;
+        let problem =
+            if let ResolvedContent::Unusable { reason } = &resolution { Some(reason.clone()) } else { None };
+        self.publish(&bytes, problem);
+        if known.is_none() || matches!(resolution, ResolvedContent::Release { .. }) {
+            self.propose(ChannelReading {
+                channel: self.url.clone(),
+                before,
+                fingerprint,
+                content: resolution,
+            })
+            .await;
         }
         Ok(())
     }
 
     /// Makes the content available to `status`.
-    fn publish(&self, bytes: &[u8], unfit: Option<String>) {
-        let content =
-            ChannelContent { mark: channel::mark(bytes), pointer: Pointer::read(bytes).ok(), unfit };
+    fn publish(&self, bytes: &[u8], problem: Option<String>) {
+        let content = ChannelContent {
+            fingerprint: channel::fingerprint(bytes),
+            pointer: Pointer::read(bytes).ok(),
+            lookup_error: problem,
+        };
         self.leadership.update(|state| state.channel_contents.insert(self.service.clone(), content));
     }
 
@@ -193,21 +210,22 @@ impl ChannelPoller {
         fleet.services.get(&self.service)?.channels.get(url).cloned()
     }
 
-    /// Resolves the release that the pointer names. An invalid or unavailable one may resolve later. The fleet must
-    /// record the pointer now either way, so that requests made in the meantime count as newer.
-    async fn resolve_pointer(&mut self, pointer: Pointer) -> Found {
+    /// Resolves the release that the pointer names. An invalid or unavailable release is returned as `Unusable`, and may
+    /// resolve later. The fleet must record the pointer now either way, so that an operator's requests in the meantime
+    /// count as newer than the pointer.
+    async fn resolve_pointer(&mut self, pointer: Pointer) -> ResolvedContent {
         let Pointer { source, provenance } = pointer;
         let allowed = sources::check(&self.context.configuration.settings(), &self.service, &source, true);
-        let found = async {
+        let lookup = async {
             allowed?;
             self.context.store.look_up(&self.service, &source, FETCH_TIMEOUT).await
         };
-        let resolved = match found.await {
+        let resolved = match lookup.await {
             Ok(Some(release)) => Ok(release),
             Ok(None) => {
                 self.retry.0 = None;
                 let reason = format!("{source} {}", v1::Channel::FETCHING);
-                return Found::Unfit { reason: sanitize(&reason) };
+                return ResolvedContent::Unusable { reason: sanitize(&reason) };
             }
             Err(error) => Err(error),
         };
@@ -229,27 +247,30 @@ impl ChannelPoller {
             }
             Ok(release) => {
                 self.distribution.share_archive(&self.service, &release).await;
-                return Found::Release { release, provenance };
+                return ResolvedContent::Release { release, provenance };
             }
-            Err(NotARelease::Invalid { source_name, problem, .. }) => format!("{source_name}: {problem}"),
-            Err(NotARelease::Fault(fault)) => {
+            Err(ResolveSourceError::Invalid { source_name, problem, .. }) => {
+                format!("{source_name}: {problem}")
+            }
+            Err(ResolveSourceError::Fault(fault)) => {
                 format!("{source} {}: {}", v1::Channel::LOOKUP_FAILED, error_text(&fault))
             }
         };
         let tries = self.retry.1 + 1;
-        self.retry = (Some(Instant::now() + pause(self.poll, tries)), tries);
-        Found::Unfit { reason: sanitize(&reason) }
+        self.retry = (Some(Instant::now() + pause(self.interval, tries)), tries);
+        ResolvedContent::Unusable { reason: sanitize(&reason) }
     }
 
-    async fn propose(&mut self, word: ChannelReading) {
-        let (service, channel) = (self.service.clone(), self.url.clone());
-        let unfit = match &word.found {
-            Found::Unfit { reason } => Some(reason.clone()),
-            Found::Release { .. } => None,
+    async fn propose(&mut self, reading: ChannelReading) {
+        let service = self.service.clone();
+        let channel = self.url.clone();
+        let problem = match &reading.content {
+            ResolvedContent::Unusable { reason } => Some(reason.clone()),
+            ResolvedContent::Release { .. } => None,
         };
         let by = Operator::new(format!("channel {channel}"), "");
-        let act = Act::Ask { service: service.clone(), by, request: Request::Follow(word) };
-        let answer = self.link.propose_locally(&self.link.command(act), PROPOSAL_TIMEOUT).await;
+        let mutation = Mutation::Request { service: service.clone(), by, request: Request::Follow(reading) };
+        let answer = self.link.propose_locally(&self.link.command(mutation), PROPOSAL_TIMEOUT).await;
         match answer {
             Ok((_, Reply::Accepted(rollout))) => {
                 info!(%service, channel, %rollout, "pushed the channel's release");
@@ -258,7 +279,7 @@ impl ChannelPoller {
                 info!(%service, channel, %rollout, "the channel's release is already the target");
             }
             Ok((_, Reply::Done)) => {
-                let why = self.recorded().and_then(|recorded| recorded.refused).or(unfit);
+                let why = self.recorded().and_then(|recorded| recorded.refused).or(problem);
                 if let Some(why) = why {
                     warn!(%service, channel, why, "the channel's release was not pushed");
                 }
@@ -284,8 +305,10 @@ fn sanitize(reason: &str) -> String {
 }
 
 /// The pause before the next poll or lookup. It grows with each failure, up to a minute.
-fn pause(poll: Duration, failures: u32) -> Duration {
-    Backoff { first: poll, max: MAX_BACKOFF.max(poll) }.pause(failures).mul_f64(rand::random_range(0.9..1.1))
+fn pause(interval: Duration, failures: u32) -> Duration {
+    Backoff { first: interval, max: MAX_BACKOFF.max(interval) }
+        .pause(failures)
+        .mul_f64(rand::random_range(0.9..1.1))
 }
 
 #[cfg(test)]
@@ -300,15 +323,18 @@ mod tests {
 
     #[test]
     fn failures_back_off_up_to_a_minute() {
-        let assert_pause = |poll: u64, failures: u32, expected: u64| {
-            let paused = pause(Duration::from_secs(poll), failures).as_secs_f64();
+        let assert_pause = |interval: u64, failures: u32, expected: u64| {
+            let paused = pause(Duration::from_secs(interval), failures).as_secs_f64();
             let expected = Duration::from_secs(expected).as_secs_f64();
-            assert!((0.9 * expected..1.1 * expected).contains(&paused), "{paused} for {failures} of {poll}");
+            assert!(
+                (0.9 * expected..1.1 * expected).contains(&paused),
+                "{paused} for {failures} of {interval}"
+            );
         };
-        for (poll, failures, expected) in
+        for (interval, failures, expected) in
             [(10, 0, 10), (10, 1, 20), (10, 2, 40), (10, 3, 60), (10, u32::MAX, 60), (3600, 9, 3600)]
         {
-            assert_pause(poll, failures, expected);
+            assert_pause(interval, failures, expected);
         }
     }
 }

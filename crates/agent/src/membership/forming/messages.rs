@@ -12,7 +12,7 @@ use std::{
 use api::v1::{FormRequest, agent_client::AgentClient};
 use model::{
     HostId,
-    forming::{Ask, Event},
+    forming::{Event, RequestMessage},
 };
 use tls::ConnectError;
 use tokio::time::timeout;
@@ -29,24 +29,24 @@ const QUESTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// A serialized question. It is cached because, with a roster of hundreds of hosts, serializing takes longer than
 /// sending.
 pub(super) struct EncodedQuestion {
-    ask: Ask,
+    question: RequestMessage,
     hash: u64,
     json: Vec<u8>,
 }
 
 impl EncodedQuestion {
-    fn new(ask: Ask) -> Option<Self> {
-        let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(&ask);
-        let json = serde_json::to_vec(&ask).ok()?;
-        Some(Self { ask, hash, json })
+    fn new(question: RequestMessage) -> Option<Self> {
+        let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(&question);
+        let json = serde_json::to_vec(&question).ok()?;
+        Some(Self { question, hash, json })
     }
 }
 
 impl Driver {
     /// Asks a host, unless the same question to it is still in flight: repeating it would only add load.
-    pub(super) fn ask(&mut self, to: HostId, address: SocketAddr, ask: Ask) {
-        if self.last_question.as_ref().is_none_or(|last_question| last_question.ask != ask) {
-            self.last_question = EncodedQuestion::new(ask);
+    pub(super) fn ask(&mut self, to: HostId, address: SocketAddr, question: RequestMessage) {
+        if self.last_question.as_ref().is_none_or(|last_question| last_question.question != question) {
+            self.last_question = EncodedQuestion::new(question);
         }
         let Some(EncodedQuestion { hash, json, .. }) = &self.last_question else { return };
         let hash = *hash;
@@ -56,19 +56,21 @@ impl Driver {
         let context = self.handle.context();
         let name = context.settings.cluster.name.to_string();
         let request = FormRequest { version: VERSION, name, question: json.clone(), wants_list: false };
-        let (channel, inbox) = (context.connections.to(address), self.inbox.0.clone());
-        let (refusals, in_flight) = (self.refusals.clone(), self.in_flight.clone());
+        let channel = context.connections.get(address);
+        let inbox = self.inbox.0.clone();
+        let refusals = self.refusals.clone();
+        let in_flight = self.in_flight.clone();
         tokio::spawn(async move {
-            let answered = timeout(QUESTION_TIMEOUT, AgentClient::new(channel).form(request)).await;
+            let response = timeout(QUESTION_TIMEOUT, AgentClient::new(channel).form(request)).await;
             let mut in_flight = lock(&in_flight);
             if in_flight.get(&to) == Some(&hash) {
                 in_flight.remove(&to);
             }
             drop(in_flight);
-            match answered {
+            match response {
                 Ok(Ok(answer)) => {
                     if let Ok(answer) = serde_json::from_slice(&answer.into_inner().answer) {
-                        let _ = inbox.send(Event::Answered { to, answer });
+                        let _ = inbox.send(Event::Response { to, response: answer });
                     }
                 }
                 // The host is up but refuses, as it has another cluster or version. Retrying will not help.

@@ -18,11 +18,11 @@ use std::{
 use model::{
     ClusterId, HostId, Timestamp,
     forming::{
-        self, Answer, Effect, Event, Former, FormingHold, Identity, Listing, Options, Record, Roster,
-        StateUuid,
+        self, Effect, Event, FormingHold, FormingMachine, Identity, Listing, Options, Record,
+        ResponseMessage, Roster, StateUuid,
     },
 };
-use ports::{Listed, ListedState, fault::Chain};
+use ports::{ListedHost, ListedState, fault::Chain};
 use raft::BootstrapError;
 use tokio::sync::{mpsc, oneshot, watch};
 use tracing::{info, warn};
@@ -45,7 +45,7 @@ use host::{
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// How often to list the inventory once the cluster exists. The list then matters only if all known members are gone.
 const PEER_REFRESH_INTERVAL: Duration = Duration::from_secs(180);
-/// How long younger hosts wait so that the oldest can go first.
+/// How long hosts that were launched later wait, so that the oldest host can begin forming the cluster.
 const HEAD_START: Duration = Duration::from_millis(1500);
 /// How long to wait for an unresponsive host if enough others answer. Hosts launched together come up within this time.
 const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -75,11 +75,11 @@ enum Next {
 }
 
 /// The current reasons why the cluster has not formed.
-pub(crate) type Holds = watch::Receiver<Vec<FormingHold>>;
+pub(crate) type FormingHolds = watch::Receiver<Vec<FormingHold>>;
 
 /// Drives the forming machine for the agent's lifetime, since members must still answer hosts that have no cluster.
 pub(crate) struct Driver {
-    former: Former,
+    machine: FormingMachine,
     handle: AgentHandle,
     file: PathBuf,
     requests: mpsc::Receiver<FormingRequest>,
@@ -92,7 +92,7 @@ pub(crate) struct Driver {
     /// The last question, cached because many hosts get the same one.
     last_question: Option<EncodedQuestion>,
     /// The inventory's last list.
-    listed: Vec<Listed>,
+    listed: Vec<ListedHost>,
     /// The inventory's last logged error. Cleared when listing succeeds.
     list_error: Option<String>,
     /// The last logged refusal of each host.
@@ -101,7 +101,8 @@ pub(crate) struct Driver {
     rival: Option<ClusterId>,
 }
 
-/// Logs each lasting hold once. Maps its text to when it began and whether it was logged.
+/// Logs each hold once, after it has lasted for `LOG_HOLD_AFTER`. Maps a hold's text to its start time and whether it
+/// was logged.
 #[derive(Default)]
 struct HoldLog(BTreeMap<String, (Timestamp, bool)>);
 
@@ -111,9 +112,12 @@ impl HoldLog {
         self.0.retain(|text, _| texts.contains_key(text));
         for (text, hold) in texts {
             let (since, logged) = self.0.entry(text).or_insert((now, false));
-            if !*logged && LOG_HOLD_AFTER <= now.since(*since) {
+            if !*logged && now.since(*since) >= LOG_HOLD_AFTER {
                 *logged = true;
-                warn!("not in a cluster yet: {hold}; waiting until {}", api::advised(&hold.ends_when()));
+                warn!(
+                    "not in a cluster yet: {hold}; waiting until {}",
+                    api::render_advice(&hold.ends_when())
+                );
             }
         }
     }
@@ -126,27 +130,33 @@ impl Driver {
     pub(crate) fn open(
         handle: AgentHandle,
         requests: mpsc::Receiver<FormingRequest>,
-    ) -> Result<(Self, Holds), FileError> {
+    ) -> Result<(Self, FormingHolds), FileError> {
         let context = handle.context();
         let file = context.state.forming();
         let record: Record = state_file::read(&file)?.unwrap_or_default();
         let me = Identity {
             host: context.settings.agent.host.clone(),
-            state: StateUuid(context.state.state().as_u128()),
+            state: StateUuid(context.state.uuid().as_u128()),
         };
         let expected =
             NonZeroUsize::new(context.settings.cluster.bootstrap_expect).unwrap_or(NonZeroUsize::MIN);
         // A host that has begun to join a cluster knows that one exists, so it never gives up on unresponsive hosts.
-        let patience = (!context.state.had_any_raft()).then_some(UNRESPONSIVE_TIMEOUT);
-        let together = context.inventory.has_launch_times().then_some(LAUNCH_WINDOW_SECS);
-        let options = Options { expected, retry: RETRY_INTERVAL, head_start: HEAD_START, patience, together };
-        let former = Former::new(me, options, record, clock::now());
+        let unresponsive_timeout = (!context.state.had_any_raft()).then_some(UNRESPONSIVE_TIMEOUT);
+        let launch_window = context.inventory.has_launch_times().then_some(LAUNCH_WINDOW_SECS);
+        let options = Options {
+            expected,
+            retry: RETRY_INTERVAL,
+            head_start: HEAD_START,
+            peer_timeout: unresponsive_timeout,
+            launch_window,
+        };
+        let machine = FormingMachine::new(me, options, record, clock::now());
         let (holds, receiver) = watch::channel(Vec::new());
         let (hold_log, refusals, in_flight) = Default::default();
         let inbox = mpsc::unbounded_channel();
         Ok((
             Self {
-                former,
+                machine,
                 handle,
                 file,
                 requests,
@@ -165,10 +175,10 @@ impl Driver {
         ))
     }
 
-    /// Starts the membership if this host already has a cluster. Until then the agent would tell callers that it has
-    /// none.
+    /// Starts the membership if this host already has a cluster. Until this has run, the agent tells callers that it has
+    /// no cluster.
     pub(crate) async fn resume(&self) -> Result<(), FormingError> {
-        if let Some(cluster) = self.former.cluster() {
+        if let Some(cluster) = self.machine.cluster() {
             join::start(&self.handle, cluster).await?;
             // After a crash between saving "initialising" and the first Raft entry, the machine retries by itself.
         }
@@ -180,8 +190,8 @@ impl Driver {
         let mut ticker = tokio::time::interval(RETRY_INTERVAL);
         self.check_for_recovery();
         loop {
-            self.holds.send_replace(self.former.holds());
-            let formed = self.former.cluster().is_some();
+            self.holds.send_replace(self.machine.holds());
+            let formed = self.machine.cluster().is_some();
             if formed && ticker.period() != PEER_REFRESH_INTERVAL {
                 ticker = tokio::time::interval(PEER_REFRESH_INTERVAL);
             }
@@ -200,7 +210,7 @@ impl Driver {
                     let Some(event) = self.list_inventory().await else { continue };
                     event
                 }
-                () = clock::sleep_until(self.former.deadline()) => Event::DeadlinePassed,
+                () = clock::sleep_until(self.machine.deadline()) => Event::DeadlinePassed,
             };
             self.step(event, None).await?;
         }
@@ -208,29 +218,31 @@ impl Driver {
 
     async fn answer(&mut self, request: FormingRequest) -> Result<Next, FormingError> {
         match request {
-            FormingRequest::Asked(ask, reply) => self.step(Event::Asked(ask), Some(reply)).await?,
-            FormingRequest::Succeeded(successor, reply) => {
+            FormingRequest::Question(question, reply) => {
+                self.step(Event::Request(question), Some(reply)).await?;
+            }
+            FormingRequest::Successor(successor, reply) => {
                 let (follows, next) = self.handle_successor(successor).await?;
                 if let Some(reply) = reply {
                     let _ = reply.send(follows);
                 }
                 return Ok(next);
             }
-            FormingRequest::Recover(founding, reply) => {
-                let (founded, next) = self.found(*founding).await;
-                let _ = reply.send(founded);
+            FormingRequest::Recover(recovery, reply) => {
+                let (recovered, next) = self.recover(*recovery).await;
+                let _ = reply.send(recovered);
                 return Ok(next);
             }
-            FormingRequest::Contacted(cluster, from, done) => {
-                self.step(Event::Contacted { cluster: cluster.clone(), from }, None).await?;
-                if self.former.cluster() == Some(&cluster) {
+            FormingRequest::RaftContact(cluster, from, done) => {
+                self.step(Event::RaftMessage { cluster: cluster.clone(), from }, None).await?;
+                if self.machine.cluster() == Some(&cluster) {
                     join::start(&self.handle, &cluster).await?;
                 }
                 // The requester reads the result from `AgentHandle`, and may have stopped waiting.
                 let _ = done.send(());
             }
             FormingRequest::Bootstrap(without, reason, done) => {
-                let effects = self.former.handle(Event::Bootstrap { without, reason }, clock::now());
+                let effects = self.machine.handle(Event::Bootstrap { without, reason }, clock::now());
                 let refused = effects.iter().find_map(|effect| match effect {
                     Effect::Refuse(why) => Some(why.to_string()),
                     _ => None,
@@ -259,7 +271,7 @@ impl Driver {
         if listed == self.listed {
             return None;
         }
-        context.peers.listed(ports::inventory::present(&listed));
+        context.peers.record_inventory(ports::inventory::present(&listed));
         self.listed.clone_from(&listed);
         let listings = listed.into_iter().map(|host| Listing {
             host: host.host,
@@ -274,16 +286,16 @@ impl Driver {
     async fn step(
         &mut self,
         event: Event,
-        reply: Option<oneshot::Sender<Answer>>,
+        reply: Option<oneshot::Sender<ResponseMessage>>,
     ) -> Result<(), FormingError> {
-        let effects = self.former.handle(event, clock::now());
+        let effects = self.machine.handle(event, clock::now());
         self.apply_effects(effects, reply).await
     }
 
     async fn apply_effects(
         &mut self,
         effects: Vec<Effect>,
-        mut reply: Option<oneshot::Sender<Answer>>,
+        mut reply: Option<oneshot::Sender<ResponseMessage>>,
     ) -> Result<(), FormingError> {
         for effect in effects {
             match effect {
@@ -293,7 +305,7 @@ impl Driver {
                         let _ = reply.send(answer);
                     }
                 }
-                Effect::Ask { to, address, ask } => self.ask(to, address, ask),
+                Effect::Send { to, address, request: question } => self.ask(to, address, question),
                 Effect::Initialise(roster) => self.initialise(&roster).await?,
                 Effect::Join { cluster, via } => self.join(cluster, via).await?,
                 Effect::Refuse(why) => tracing::debug!(%why, "forming request refused"),
@@ -303,17 +315,17 @@ impl Driver {
     }
 
     async fn initialise(&mut self, roster: &Roster) -> Result<(), FormingError> {
-        let seats = roster.seats.iter().map(|seat| seat.address).collect();
-        self.handle.context().peers.are(seats);
+        let addresses = roster.members.iter().map(|member| member.address).collect();
+        self.handle.context().peers.set_members(addresses);
         let membership = join::start(&self.handle, &roster.cluster).await?;
         let voters: BTreeMap<_, _> = roster
             .voters()
-            .filter_map(|seat| {
-                let state = uuid::Uuid::from_u128(seat.identity.state.0).simple().to_string();
-                Some((node_id(&seat.identity.host, &state).ok()?, seat.address))
+            .filter_map(|member| {
+                let state = uuid::Uuid::from_u128(member.identity.state.0).simple().to_string();
+                Some((node_id(&member.identity.host, &state).ok()?, member.address))
             })
             .collect();
-        info!(cluster = %roster.cluster, voters = voters.len(), hosts = roster.seats.len(), "forming the cluster");
+        info!(cluster = %roster.cluster, voters = voters.len(), hosts = roster.members.len(), "forming the cluster");
         let event = match membership.link.node().bootstrap(voters).await {
             Ok(()) | Err(BootstrapError::Initialised) => {
                 Event::Initialised { cluster: roster.cluster.clone() }
@@ -329,13 +341,14 @@ impl Driver {
         cluster: ClusterId,
         via: BTreeMap<HostId, SocketAddr>,
     ) -> Result<(), FormingError> {
-        self.handle.context().peers.named(via.into_values());
+        self.handle.context().peers.add_referred(via.into_values());
         let membership = join::start(&self.handle, &cluster).await?;
         // The machine repeats this effect until the host is enrolled; one waiting task is enough.
         if std::mem::replace(&mut self.joining, true) {
             return Ok(());
         }
-        let (inbox, mut enrolled) = (self.inbox.0.clone(), membership.enrolled.clone());
+        let inbox = self.inbox.0.clone();
+        let mut enrolled = membership.enrolled.clone();
         tokio::spawn(async move {
             if enrolled.wait_for(|enrolled| *enrolled).await.is_ok() {
                 let _ = inbox.send(Event::Joined { cluster });

@@ -11,16 +11,17 @@ impl Driver {
     /// Refreshes the peers from the inventory once the cluster exists. If hosts share the inventory's rate limit, gets
     /// the list from the leader, and queries the inventory only if no leader answers.
     pub(super) fn refresh_peers(&self) {
-        let (context, membership) = (Arc::clone(self.handle.shared()), self.handle.get());
+        let context = Arc::clone(self.handle.shared());
+        let membership = self.handle.get();
         self.handle.context().tasks.spawn("peer refresh", async move {
             if context.inventory.is_shared()
                 && let Some(membership) = membership
-                && let Some(listed) = membership.link.listed().await
+                && let Some(listed) = membership.link.inventory_addresses().await
             {
-                return context.peers.listed(listed);
+                return context.peers.record_inventory(listed);
             }
             match context.inventory.list().await {
-                Ok(listed) => context.peers.listed(ports::inventory::present(&listed)),
+                Ok(listed) => context.peers.record_inventory(ports::inventory::present(&listed)),
                 Err(error) => warn!(error = %Chain(&error), "cannot list the inventory"),
             }
         });

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use model::{
     ClusterId, HostId,
-    forming::{Answer, Ask},
+    forming::{RequestMessage, ResponseMessage},
 };
 use tokio::sync::oneshot;
 
@@ -15,11 +15,11 @@ use crate::{
 
 pub(crate) enum FormingRequest {
     /// A question from another host.
-    Asked(Ask, oneshot::Sender<Answer>),
+    Question(RequestMessage, oneshot::Sender<ResponseMessage>),
     /// A host sent a Raft message for this cluster. Answered once the machine has handled it.
-    Contacted(ClusterId, HostId, oneshot::Sender<()>),
+    RaftContact(ClusterId, HostId, oneshot::Sender<()>),
     /// A cluster was recovered. The reply says whether this host is in it or is switching to it.
-    Succeeded(Successor, Option<oneshot::Sender<bool>>),
+    Successor(Successor, Option<oneshot::Sender<bool>>),
     /// An operator asks this agent to recover a lost cluster.
     Recover(Box<RecoveryRequest>, oneshot::Sender<Result<Recovered, RecoveryError>>),
     /// An operator asks to form the cluster without some hosts.

@@ -19,12 +19,12 @@ use host::state_file;
 impl Driver {
     /// Asks peers whether this host's cluster was recovered while the agent was down. The result arrives as a request.
     pub(super) fn check_for_recovery(&self) {
-        let Some(cluster) = self.former.cluster().cloned() else { return };
+        let Some(cluster) = self.machine.cluster().cloned() else { return };
         let context = Arc::clone(self.handle.shared());
         tokio::spawn(async move {
             // If listing fails, the last known members are still asked.
             if let Ok(listed) = context.inventory.list().await {
-                context.peers.listed(ports::inventory::present(&listed));
+                context.peers.record_inventory(ports::inventory::present(&listed));
             }
             survey::at_start(&context, &cluster).await;
         });
@@ -38,7 +38,7 @@ impl Driver {
         let Successor { succession, members } = successor.clone();
         // A host that is joining has no record of the cluster until it has enrolled.
         let joining = || self.handle.get().map(|membership| membership.succession());
-        let Some(current) = self.former.record().succession().or_else(joining) else {
+        let Some(current) = self.machine.record().succession().or_else(joining) else {
             return Ok((false, Next::Continue));
         };
         match succession.lineage(&current) {
@@ -55,9 +55,9 @@ impl Driver {
                     return Ok((false, Next::Continue));
                 }
                 context.state.create_raft_dir(&succession.cluster).map_err(FormingError::RaftDir)?;
-                context.peers.are(members.into_iter().collect());
+                context.peers.set_members(members.into_iter().collect());
                 info!(from = %current.cluster, to = %succession.cluster, "the cluster was rebuilt; switching to the new one");
-                state_file::write(&self.file, &self.former.record().switched_to(succession))?;
+                state_file::write(&self.file, &self.machine.record().switched_to(succession))?;
                 if let Some(membership) = self.handle.get() {
                     // Halt instead of shutting down, so that leadership of the old cluster is not transferred.
                     membership.link.node().halt().await;
@@ -74,34 +74,36 @@ impl Driver {
                 }
                 Ok((false, Next::Continue))
             }
-            Lineage::Predecessor | Lineage::Stranger => Ok((false, Next::Continue)),
+            Lineage::Predecessor | Lineage::Unrelated => Ok((false, Next::Continue)),
         }
     }
 
     /// Recovers a lost cluster, with this host as its only initial member.
-    pub(super) async fn found(
+    pub(super) async fn recover(
         &mut self,
-        founding: RecoveryRequest,
+        request: RecoveryRequest,
     ) -> (Result<Recovered, RecoveryError>, Next) {
-        if let Err(error) = founding.check(self.former.record()) {
+        if let Err(error) = request.check(self.machine.record()) {
             return (Err(error), Next::Continue);
         }
-        // The next run resumes any work in progress, as after a crash.
+        // Stop without waiting for work in progress. The restarted agent resumes it, as after a crash.
         if let Some(membership) = self.handle.get() {
             membership.link.node().halt().await;
         }
         self.handle.shutdown().await;
-        let (context, record) = (Arc::clone(self.handle.shared()), self.former.record().clone());
-        let from = founding.from.clone();
-        let founded = tokio::task::spawn_blocking(move || rebuild::found(&context, &record, founding));
-        let founded = founded.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
-        match &founded {
-            Ok(Recovered { cluster, last }) => {
+        let context = Arc::clone(self.handle.shared());
+        let record = self.machine.record().clone();
+        let from = request.from.clone();
+        let recovered =
+            tokio::task::spawn_blocking(move || rebuild::create_cluster(&context, &record, request));
+        let recovered = recovered.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
+        match &recovered {
+            Ok(Recovered { cluster, last_revision: last }) => {
                 info!(%from, %cluster, %last, "rebuilt the cluster from this host's data");
             }
             Err(error) => error!(%from, error = %ports::fault::Chain(error), "cannot rebuild the cluster"),
         }
         // The membership is shut down, so the agent restarts even if the recovery failed.
-        (founded, Next::Restart)
+        (recovered, Next::Restart)
     }
 }

@@ -19,7 +19,7 @@ const FIRST_FORMAT_WITH_TRAILER: u32 = 2;
 
 /// The header: the first line of a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct About {
+pub(crate) struct BackupHeader {
     /// The version of the file format.
     pub(crate) format: u32,
     /// The cluster's name in the configuration.
@@ -51,15 +51,15 @@ pub(crate) struct Voter {
 /// A parsed backup.
 #[derive(Debug)]
 pub(crate) struct Backup {
-    pub(crate) about: About,
+    pub(crate) header: BackupHeader,
     /// The replicated state.
     pub(crate) fleet: Fleet,
 }
 
 impl Backup {
-    /// A backup without any state, at a fleet level that adopts services.
+    /// A backup without any state. Its fleet level is high enough for the new cluster to adopt the hosts' services.
     pub(crate) fn empty(name: &str, cluster: ClusterId, taken_by: HostId) -> Self {
-        let about = About {
+        let header = BackupHeader {
             format: FORMAT,
             name: name.to_owned(),
             cluster,
@@ -73,7 +73,7 @@ impl Backup {
         };
         let mut fleet = Fleet::default();
         fleet.level = model::fleet::LEVEL_5;
-        Self { about, fleet }
+        Self { header, fleet }
     }
 }
 
@@ -87,7 +87,7 @@ struct Trailer {
 
 /// The reason a file cannot be read as a backup.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Unusable {
+pub(crate) enum ReadError {
     #[error("read the backup: the file is empty")]
     Empty,
     #[error(
@@ -95,11 +95,11 @@ pub(crate) enum Unusable {
     )]
     TooLarge { bytes: usize, limit: usize },
     #[error("read the backup: its first line is not a backup header")]
-    Unknown(#[source] serde_json::Error),
+    InvalidHeader(#[source] serde_json::Error),
     #[error(
         "read the backup: it has format {0}, but this agent supports up to {FORMAT}; use an agent of a newer version"
     )]
-    Newer(u32),
+    NewerFormat(u32),
     #[error("read the backup: it is truncated after {0} bytes; use another copy")]
     Truncated(usize),
     #[error(
@@ -116,9 +116,9 @@ pub(crate) enum Unusable {
     BadTrailer,
     /// The header and the state come from different backups.
     #[error(
-        "read the backup: its header has revision {about}, but its state has revision {state}, so they come from different backups; use another copy"
+        "read the backup: its header has revision {header}, but its state has revision {state}, so they come from different backups; use another copy"
     )]
-    RevisionMismatch { about: Revision, state: Revision },
+    RevisionMismatch { header: Revision, state: Revision },
     /// The state contains data that this version cannot parse.
     #[error("parse the state in the backup (use the agent version that wrote it)")]
     State(#[source] serde_json::Error),
@@ -131,7 +131,7 @@ pub(crate) enum Unusable {
 
 /// The reason a backup cannot be written.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Unwritable {
+pub(crate) enum WriteError {
     /// [`read`] would reject the file.
     #[error(
         "back up the cluster: the backup would take {bytes} bytes, and a backup of more than {limit} cannot be restored"
@@ -145,15 +145,15 @@ pub(crate) enum Unwritable {
 /// Serializes a backup, filling in the header's format, state size and state checksum.
 ///
 /// Fails if the file would be too large to restore.
-pub(crate) fn write(about: &About, fleet: &Fleet) -> Result<Vec<u8>, Unwritable> {
-    write_within(api::BACKUP_LIMIT_BYTES, about, fleet)
+pub(crate) fn write(header: &BackupHeader, fleet: &Fleet) -> Result<Vec<u8>, WriteError> {
+    write_within(api::BACKUP_LIMIT_BYTES, header, fleet)
 }
 
-fn write_within(limit: usize, about: &About, fleet: &Fleet) -> Result<Vec<u8>, Unwritable> {
+fn write_within(limit: usize, header: &BackupHeader, fleet: &Fleet) -> Result<Vec<u8>, WriteError> {
     let state = model::output::redact(&serde_json::to_string(fleet)?).into_owned().into_bytes();
     let state_checksum = Checksum::of(&state).to_string();
-    let about = About { format: FORMAT, state_bytes: state.len(), state_checksum, ..about.clone() };
-    let mut file = serde_json::to_vec(&about)?;
+    let header = BackupHeader { format: FORMAT, state_bytes: state.len(), state_checksum, ..header.clone() };
+    let mut file = serde_json::to_vec(&header)?;
     file.push(b'\n');
     file.extend(state);
     file.push(b'\n');
@@ -161,23 +161,24 @@ fn write_within(limit: usize, about: &About, fleet: &Fleet) -> Result<Vec<u8>, U
     serde_json::to_writer(&mut file, &trailer)?;
     file.push(b'\n');
     if limit < file.len() {
-        return Err(Unwritable::TooLarge { bytes: file.len(), limit });
+        return Err(WriteError::TooLarge { bytes: file.len(), limit });
     }
     Ok(file)
 }
 
 /// Parses and verifies a backup.
-pub(crate) fn read(file: &[u8]) -> Result<Backup, Unusable> {
+pub(crate) fn read(file: &[u8]) -> Result<Backup, ReadError> {
     #[derive(Deserialize)]
     struct Format {
         format: u32,
     }
-    let (bytes, limit) = (file.len(), api::BACKUP_LIMIT_BYTES);
+    let bytes = file.len();
+    let limit = api::BACKUP_LIMIT_BYTES;
     if limit < bytes {
-        return Err(Unusable::TooLarge { bytes, limit });
+        return Err(ReadError::TooLarge { bytes, limit });
     }
     if file.trim_ascii().is_empty() {
-        return Err(Unusable::Empty);
+        return Err(ReadError::Empty);
     }
     let (first, rest) = split_line(file);
     let (state, last) = split_line(rest);
@@ -186,36 +187,36 @@ pub(crate) fn read(file: &[u8]) -> Result<Backup, Unusable> {
     if let Ok(Trailer { checksum: written }) = &trailer {
         verify_checksum("first two lines", &file[..bytes - last.len()], written)?;
     }
-    let unknown = |error: serde_json::Error| {
-        if error.is_eof() { Unusable::Truncated(bytes) } else { Unusable::Unknown(error) }
+    let header_error = |error: serde_json::Error| {
+        if error.is_eof() { ReadError::Truncated(bytes) } else { ReadError::InvalidHeader(error) }
     };
-    let Format { format } = serde_json::from_slice(first).map_err(unknown)?;
-    if FORMAT < format {
-        return Err(Unusable::Newer(format));
+    let Format { format } = serde_json::from_slice(first).map_err(header_error)?;
+    if format > FORMAT {
+        return Err(ReadError::NewerFormat(format));
     }
-    let about: About = serde_json::from_slice(first).map_err(unknown)?;
+    let header: BackupHeader = serde_json::from_slice(first).map_err(header_error)?;
     let state = state.trim_ascii();
-    if state.len() < about.state_bytes {
-        return Err(Unusable::Truncated(bytes));
+    if state.len() < header.state_bytes {
+        return Err(ReadError::Truncated(bytes));
     }
-    verify_checksum("second line", state, &about.state_checksum)?;
+    verify_checksum("second line", state, &header.state_checksum)?;
     match trailer {
-        Err(error) if FIRST_FORMAT_WITH_TRAILER <= format && error.is_eof() => {
-            return Err(Unusable::Truncated(bytes));
+        Err(error) if format >= FIRST_FORMAT_WITH_TRAILER && error.is_eof() => {
+            return Err(ReadError::Truncated(bytes));
         }
-        Err(_) if FIRST_FORMAT_WITH_TRAILER <= format || !last.trim_ascii().is_empty() => {
-            return Err(Unusable::BadTrailer);
+        Err(_) if format >= FIRST_FORMAT_WITH_TRAILER || !last.trim_ascii().is_empty() => {
+            return Err(ReadError::BadTrailer);
         }
         Ok(_) | Err(_) => {}
     }
-    let fleet: Fleet = serde_json::from_slice(state).map_err(Unusable::State)?;
-    if about.revision != fleet.revision {
-        return Err(Unusable::RevisionMismatch { about: about.revision, state: fleet.revision });
+    let fleet: Fleet = serde_json::from_slice(state).map_err(ReadError::State)?;
+    if header.revision != fleet.revision {
+        return Err(ReadError::RevisionMismatch { header: header.revision, state: fleet.revision });
     }
-    if SUPPORTED_LEVEL < fleet.level {
-        return Err(Unusable::Level(fleet.level));
+    if fleet.level > SUPPORTED_LEVEL {
+        return Err(ReadError::Level(fleet.level));
     }
-    Ok(Backup { about, fleet })
+    Ok(Backup { header, fleet })
 }
 
 /// Splits off the first line.
@@ -224,9 +225,9 @@ fn split_line(file: &[u8]) -> (&[u8], &[u8]) {
     newline.map_or((file, &[]), |at| (&file[..at], &file[at + 1..]))
 }
 
-fn verify_checksum(part: &'static str, bytes: &[u8], written: &str) -> Result<(), Unusable> {
+fn verify_checksum(part: &'static str, bytes: &[u8], written: &str) -> Result<(), ReadError> {
     let sum = Checksum::of(bytes).to_string();
-    if sum == written { Ok(()) } else { Err(Unusable::Corrupt { part, sum, written: written.to_owned() }) }
+    if sum == written { Ok(()) } else { Err(ReadError::Corrupt { part, sum, written: written.to_owned() }) }
 }
 
 #[cfg(test)]
@@ -241,12 +242,12 @@ mod tests {
     #[test]
     fn every_format_is_readable_and_the_output_is_stable() {
         for golden in [GOLDEN_V1, GOLDEN_V2] {
-            let Backup { about, fleet } = read(golden.as_bytes()).unwrap();
+            let Backup { header, fleet } = read(golden.as_bytes()).unwrap();
             assert_eq!(
-                (about.cluster.as_str(), about.revision, about.voters.len()),
+                (header.cluster.as_str(), header.revision, header.voters.len()),
                 ("c1-x", Revision(7), 1)
             );
-            assert_eq!(write(&about, &fleet).unwrap(), GOLDEN_V2.as_bytes());
+            assert_eq!(write(&header, &fleet).unwrap(), GOLDEN_V2.as_bytes());
         }
     }
 
@@ -294,10 +295,10 @@ mod tests {
     fn foreign_newer_and_mixed_files_are_rejected() {
         assert_rejected(b"root:x:0:0::/root:/bin/sh\n", "its first line is not a backup header");
         assert_rejected(b"{\"format\":3,\"name\":\"demo\"}\n", "it has format 3");
-        let Backup { about, fleet: mut later } = read(GOLDEN_V2.as_bytes()).unwrap();
+        let Backup { header, fleet: mut later } = read(GOLDEN_V2.as_bytes()).unwrap();
         later.revision = Revision(9);
-        assert_rejected(&write(&about, &later).unwrap(), "has revision 7, but its state has revision 9");
-        let later = write(&About { revision: Revision(9), ..about }, &later).unwrap();
+        assert_rejected(&write(&header, &later).unwrap(), "has revision 7, but its state has revision 9");
+        let later = write(&BackupHeader { revision: Revision(9), ..header }, &later).unwrap();
         let later = String::from_utf8(later).unwrap();
         let [old_lines, new_lines] = [GOLDEN_V2, &later].map(|file| file.lines().collect::<Vec<_>>());
         for mixed in [
@@ -311,10 +312,10 @@ mod tests {
 
     #[test]
     fn a_backup_too_large_to_restore_is_not_written() {
-        let Backup { about, fleet } = read(GOLDEN_V2.as_bytes()).unwrap();
+        let Backup { header, fleet } = read(GOLDEN_V2.as_bytes()).unwrap();
         let bytes = GOLDEN_V2.len();
-        assert!(write_within(bytes, &about, &fleet).is_ok());
-        let error = write_within(bytes - 1, &about, &fleet).unwrap_err().to_string();
+        assert!(write_within(bytes, &header, &fleet).is_ok());
+        let error = write_within(bytes - 1, &header, &fleet).unwrap_err().to_string();
         assert!(
             error.contains(&format!("would take {bytes} bytes, and a backup of more than {}", bytes - 1)),
             "{error}"

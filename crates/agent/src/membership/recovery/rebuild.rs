@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use model::fleet::{Banned, Operator};
+use model::fleet::{BanRecord, Operator};
 use model::{
     ClusterId, Fence, Incarnation, Revision,
     fleet::{Fleet, Predecessor, RebuildParams},
@@ -22,22 +22,24 @@ use crate::{context::Context, node_id, state_dir::StateError};
 use host::{clock, ledger, state_file};
 
 /// Creates the new cluster. The old cluster's node must be stopped. Does blocking I/O.
-pub(crate) fn found(
+pub(crate) fn create_cluster(
     context: &Context,
     record: &Record,
-    founding: RecoveryRequest,
+    request: RecoveryRequest,
 ) -> Result<Recovered, RecoveryError> {
-    founding.check(record)?;
-    let RecoveryRequest { from, backup, gives_way, closes: _, replaced, mut gone, by } = founding;
-    let (settings, state) = (&context.settings, &context.state);
+    request.check(record)?;
+    let RecoveryRequest { from, backup, superseded, closes_superseded: _, replaced, mut lost_hosts, by } =
+        request;
+    let settings = &context.settings;
+    let state = &context.state;
     let host = settings.agent.host.clone();
-    let own_state = state.state().simple().to_string();
+    let own_state = state.uuid().simple().to_string();
     let node = node_id(&host, &own_state).expect("a host name and a UUID make a valid node id");
     let log_error = |source| RecoveryError::Log { cluster: from.clone(), source };
     let (mut fleet, last) = match backup {
-        Some(Backup { about, mut fleet }) => {
+        Some(Backup { header, mut fleet }) => {
             fleet.forget_keys();
-            let record = Banned {
+            let record = BanRecord {
                 by: Operator { reason: "kept from before the recovery".into(), ..by.clone() },
                 at: clock::wall(),
             };
@@ -45,63 +47,66 @@ pub(crate) fn found(
                 context.trust.iter().flat_map(|trust| trust.keys.book().remembered_bans()),
                 &record,
             );
-            (fleet, about.revision)
+            (fleet, header.revision)
         }
         None => salvage(&state.raft(&from, !record.predecessors.is_empty()), &node, &from)?,
     };
-    // With a different state directory, a host is not the one that the old cluster knew by its name.
+    // A host whose state directory has a new UUID has lost its disk, so the old cluster's host of that name is lost.
     let replaced = replaced.unwrap_or_default();
     for (host, state) in replaced.present().map(|(host, it)| (host, &it.state)).chain([(&host, &own_state)]) {
         if fleet.hosts.get(host).is_some_and(|known| known.state != *state) {
-            gone.insert(host.clone());
+            lost_hosts.insert(host.clone());
         }
     }
-    let taken = Fence { incarnation: fleet.incarnation, revision: last };
+    let restored_fence = Fence { incarnation: fleet.incarnation, revision: last };
     let known = fleet.predecessors.iter().map(|known| known.cluster.clone());
     let predecessors = deduplicate(
-        known.chain(record.predecessors.iter().cloned()).chain([from.clone()]).chain(gives_way.clone()),
+        known.chain(record.predecessors.iter().cloned()).chain([from.clone()]).chain(superseded.clone()),
     );
-    // There were at least this many recoveries. Hosts report higher counts when they enrol.
-    let lives = Incarnation(u64::try_from(predecessors.len()).unwrap_or(u64::MAX));
+    // Each predecessor implies a recovery, so their number is a lower bound for the incarnation. A host that has seen
+    // a higher incarnation reports it when it enrols.
+    let min_incarnation = Incarnation(u64::try_from(predecessors.len()).unwrap_or(u64::MAX));
     let load = |name| ledger::load(&state.service_path(name));
     let ledgers: Vec<Ledger> = settings.services.keys().map(load).collect::<Result<_, _>>()?;
     let system = host::system::load_ledger(state.path())?.fence().map(|fence| fence.incarnation);
-    let obeyed = ledgers.iter().filter_map(Ledger::obeyed).chain(system).max().unwrap_or_default();
-    let newest = obeyed.max(fleet.incarnation).max(replaced.incarnation);
-    let newest = if newest.counter() < lives.counter() { lives } else { newest };
+    let highest_accepted =
+        ledgers.iter().filter_map(Ledger::newest_incarnation).chain(system).max().unwrap_or_default();
+    let newest = highest_accepted.max(fleet.incarnation).max(replaced.incarnation);
+    let newest = if newest.counter() < min_incarnation.counter() { min_incarnation } else { newest };
     let nonce = Uuid::new_v4();
     let predecessor = |cluster| Predecessor { cluster, last, host: host.clone(), by: by.clone() };
     fleet.rebuild(RebuildParams {
         from: predecessor(from.clone()),
         newest,
-        drawn: nonce.as_fields().0,
-        gone,
+        nonce: nonce.as_fields().0,
+        lost_hosts,
         at: clock::wall(),
     });
-    fleet.keep_adopted(&replaced, taken);
-    // If a cluster formed from empty disks is superseded, its hosts must learn of the new one too.
-    fleet.predecessors.extend(gives_way.map(predecessor));
+    fleet.keep_adopted(&replaced, restored_fence);
+    // Hosts with empty disks may have formed another cluster meanwhile. Record it as a predecessor too, so that its
+    // hosts also switch to the new cluster.
+    fleet.predecessors.extend(superseded.map(predecessor));
 
     let cluster: ClusterId = format!("r{}-{}", fleet.incarnation.counter(), nonce.simple())
         .parse()
         .expect("a number and a UUID make a valid name");
     let dir = state.create_raft_dir(&cluster)?;
-    raft::found(&dir, &node, settings.agent.advertise, &cluster, fleet.revision, &fleet)
+    raft::create_group(&dir, &node, settings.agent.advertise, &cluster, fleet.revision, &fleet)
         .map_err(log_error)?;
-    // The log's directory is new, so its entry must be synced too.
-    let sync_error = |source| RecoveryError::Place(StateError::NotWritable { path: dir.clone(), source });
+    // The log's directory is new, so its entry in the parent directory must be synced too.
+    let sync_error = |source| RecoveryError::CreateDir(StateError::NotWritable { path: dir.clone(), source });
     atomicfile::sync_parent(&dir).map_err(sync_error)?;
     // From here on this host is in the new cluster.
     let switched = record.switched_to(Succession { cluster: cluster.clone(), predecessors });
     state_file::write(&state.forming(), &switched).map_err(RecoveryError::Record)?;
-    Ok(Recovered { cluster, last })
+    Ok(Recovered { cluster, last_revision: last })
 }
 
 fn salvage(dir: &Path, node: &NodeId, from: &ClusterId) -> Result<(Fleet, Revision), RecoveryError> {
     let salvaged = raft::salvage::<Fleet>(dir, node, from)
         .map_err(|source| RecoveryError::Log { cluster: from.clone(), source })?
-        .ok_or_else(|| RecoveryError::Nothing { cluster: from.clone() })?;
-    Ok((salvaged.machine, salvaged.held.revision))
+        .ok_or_else(|| RecoveryError::NoLog { cluster: from.clone() })?;
+    Ok((salvaged.machine, salvaged.position.revision))
 }
 
 /// Removes duplicates and keeps the order.

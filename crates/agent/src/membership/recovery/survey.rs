@@ -1,4 +1,5 @@
-//! Asks agents how much of a cluster's log they have.
+//! Asks agents how much of a cluster's log they have. The call is named `Holds` ("does the agent hold the log?"), and is
+//! unrelated to the holds of a rollout.
 
 use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -27,24 +28,24 @@ const PEER_RETRY_PAUSE: Duration = Duration::from_millis(200);
 #[derive(Debug, Clone)]
 pub(crate) enum SurveyResponse {
     /// The state of the agent's log.
-    Holds { address: SocketAddr, holds: HoldsResponse },
+    Log { address: SocketAddr, log: HoldsResponse },
     /// The cluster has already been recovered.
-    Succeeded(Successor),
+    Replaced(Successor),
 }
 
 /// Surveys the agents at `addresses`, omitting those that do not answer or belong to another cluster. Passes any
 /// reported recovery on to the forming driver.
-pub(crate) async fn ask(
+pub(crate) async fn query_all(
     context: &Context,
     cluster: &ClusterId,
     addresses: BTreeSet<SocketAddr>,
 ) -> Vec<SurveyResponse> {
-    let asked = stream::iter(addresses)
-        .map(|address| ask_one(context, cluster, address, context.connections.to(address)));
+    let calls = stream::iter(addresses)
+        .map(|address| query_one(context, cluster, address, context.connections.get(address)));
     let answers: Vec<SurveyResponse> =
-        asked.buffer_unordered(MAX_CONCURRENT_CALLS).filter_map(std::future::ready).collect().await;
+        calls.buffer_unordered(MAX_CONCURRENT_CALLS).filter_map(std::future::ready).collect().await;
     for answer in &answers {
-        if let SurveyResponse::Succeeded(successor) = answer {
+        if let SurveyResponse::Replaced(successor) = answer {
             (context.on_successor)(successor.clone());
         }
     }
@@ -52,7 +53,7 @@ pub(crate) async fn ask(
 }
 
 /// Asks one agent without acting on the answer.
-pub(crate) async fn ask_one(
+pub(crate) async fn query_one(
     context: &Context,
     cluster: &ClusterId,
     address: SocketAddr,
@@ -64,8 +65,8 @@ pub(crate) async fn ask_one(
         name: context.settings.cluster.name.to_string(),
     };
     match timeout(CALL_TIMEOUT, AgentClient::new(channel).holds(question)).await.ok()? {
-        Ok(holds) => Some(SurveyResponse::Holds { address, holds: holds.into_inner() }),
-        Err(refusal) => Successor::of(&refusal).map(SurveyResponse::Succeeded),
+        Ok(log) => Some(SurveyResponse::Log { address, log: log.into_inner() }),
+        Err(refusal) => Successor::from_status(&refusal).map(SurveyResponse::Replaced),
     }
 }
 
@@ -73,7 +74,7 @@ pub(crate) async fn ask_one(
 pub(crate) async fn at_start(context: &Context, cluster: &ClusterId) {
     let me = context.settings.agent.advertise;
     let others = context.peers.all().into_iter().filter(|address| *address != me).take(MAX_PEERS_AT_START);
-    ask(context, cluster, others.collect()).await;
+    query_all(context, cluster, others.collect()).await;
 }
 
 /// Asks the other members whether the cluster was replaced. If so, waits for the switch, which restarts the agent.
@@ -83,9 +84,9 @@ pub(crate) async fn wait_if_replaced(context: Arc<Context>, cluster: ClusterId) 
     let deadline = Instant::now() + PEER_TIMEOUT;
     let mut is_replaced = false;
     while is_replaced || Instant::now() < deadline {
-        match ask(&context, &cluster, others.clone()).await.first() {
-            Some(SurveyResponse::Holds { .. }) => return,
-            Some(SurveyResponse::Succeeded(_)) => is_replaced = true,
+        match query_all(&context, &cluster, others.clone()).await.first() {
+            Some(SurveyResponse::Log { .. }) => return,
+            Some(SurveyResponse::Replaced(_)) => is_replaced = true,
             None => (),
         }
         sleep(PEER_RETRY_PAUSE).await;
@@ -94,16 +95,17 @@ pub(crate) async fn wait_if_replaced(context: Arc<Context>, cluster: ClusterId) 
 }
 
 /// This agent's own answer to the survey.
-pub(crate) fn here(membership: &Membership) -> HoldsResponse {
+pub(crate) fn local_response(membership: &Membership) -> HoldsResponse {
     let node = membership.link.node();
     let status = node.status().borrow().clone();
-    let held = node.held().filter(|_| status.role != Role::Stopped && membership.link.has_replica());
+    let log_end =
+        node.log_position().filter(|_| status.role != Role::Stopped && membership.link.has_replica());
     HoldsResponse {
         host: membership.link.host().to_string(),
         cluster: membership.link.cluster().to_string(),
-        holds: held.is_some(),
-        term: held.map(|held| held.term).unwrap_or_default(),
-        revision: held.map(|held| held.revision.0).unwrap_or_default(),
+        holds: log_end.is_some(),
+        term: log_end.map(|log_end| log_end.term).unwrap_or_default(),
+        revision: log_end.map(|log_end| log_end.revision.0).unwrap_or_default(),
         acknowledged: status.last_applied.map(|revision| revision.0).unwrap_or_default(),
         voters: status
             .voters
@@ -119,20 +121,20 @@ pub(crate) fn here(membership: &Membership) -> HoldsResponse {
     }
 }
 
-/// The first responder that the responders could elect under Raft's rules: in each voter set that it knows, a majority
-/// must have a log no newer than its own. Compares node ids, not host names, because a host that lost its disk is a new
-/// node.
+/// The first node that the responding nodes could elect under Raft's rules: in each of the candidate's voter sets, a
+/// majority must have a log no newer than the candidate's. Compares node ids, not host names, because a host that lost
+/// its disk is a new node.
 pub(crate) fn electable(responses: &[HoldsResponse]) -> Option<&HoldsResponse> {
-    let held = |it: &HoldsResponse| (it.term, it.revision);
-    let votes = |candidate: &HoldsResponse, set: &VoterSet| {
+    let log_end = |it: &HoldsResponse| (it.term, it.revision);
+    let wins_majority = |candidate: &HoldsResponse, set: &VoterSet| {
         let would_vote = |node: &&String| {
-            responses.iter().any(|it| it.holds && it.node == **node && held(it) <= held(candidate))
+            responses.iter().any(|it| it.holds && it.node == **node && log_end(it) <= log_end(candidate))
         };
         set.nodes.len() < 2 * set.nodes.iter().filter(would_vote).count()
     };
     responses.iter().find(|it| {
         let is_voter = it.quorums.iter().any(|set| set.nodes.contains(&it.node));
-        it.holds && is_voter && it.quorums.iter().all(|set| votes(it, set))
+        it.holds && is_voter && it.quorums.iter().all(|set| wins_majority(it, set))
     })
 }
 
@@ -141,7 +143,7 @@ mod tests {
     use super::*;
 
     /// The answer of a node with a log up to `revision` and these voter sets.
-    fn holds(node: &str, revision: u64, sets: &[&str]) -> HoldsResponse {
+    fn response(node: &str, revision: u64, sets: &[&str]) -> HoldsResponse {
         let set = |nodes: &&str| VoterSet { nodes: nodes.split_whitespace().map(str::to_owned).collect() };
         let quorums = sets.iter().map(set).collect();
         HoldsResponse { node: node.into(), holds: true, revision, quorums, ..Default::default() }
@@ -151,24 +153,27 @@ mod tests {
     fn a_quorum_exists_if_the_responders_could_elect_a_leader() {
         let elected = |responses: &[HoldsResponse]| electable(responses).map(|it| it.node.clone());
         let three = ["a b c"];
-        assert_eq!(elected(&[holds("a", 5, &three), holds("b", 4, &three)]).as_deref(), Some("a"));
-        assert_eq!(elected(&[holds("a", 5, &three)]), None);
+        assert_eq!(elected(&[response("a", 5, &three), response("b", 4, &three)]).as_deref(), Some("a"));
+        assert_eq!(elected(&[response("a", 5, &three)]), None);
         assert_eq!(elected(&[]), None);
         // During a membership change both sets count. Here, half of all nodes form a majority of each set.
         let joint = ["a b c", "a b d"];
-        assert_eq!(elected(&[holds("a", 5, &joint), holds("b", 5, &joint)]).as_deref(), Some("a"));
+        assert_eq!(elected(&[response("a", 5, &joint), response("b", 5, &joint)]).as_deref(), Some("a"));
         // Here, most of the nodes answer, but they are not a majority of the second set.
-        let apart = ["a b c", "c d e"];
-        assert_eq!(elected(&[holds("a", 5, &apart), holds("b", 5, &apart), holds("d", 5, &apart)]), None);
+        let diverged = ["a b c", "c d e"];
+        assert_eq!(
+            elected(&[response("a", 5, &diverged), response("b", 5, &diverged), response("d", 5, &diverged)]),
+            None
+        );
         // A membership change that only one node has logged does not apply to the other nodes.
         let begun = ["a b c", "a d e"];
-        let rest = [holds("a", 6, &begun), holds("b", 5, &three), holds("c", 5, &three)];
+        let rest = [response("a", 6, &begun), response("b", 5, &three), response("c", 5, &three)];
         assert_eq!(elected(&rest).as_deref(), Some("b"));
         // A node that is far behind lists former voters. Their logs are newer, so they do not elect it.
-        let behind = [holds("a", 1, &three), holds("b", 9, &["b d e"]), holds("c", 9, &["b d e"])];
+        let behind = [response("a", 1, &three), response("b", 9, &["b d e"]), response("c", 9, &["b d e"])];
         assert_eq!(elected(&behind), None);
         // A host with a new disk is a new node, and a node without a log cannot vote.
-        let empty = HoldsResponse { holds: false, ..holds("b", 0, &three) };
-        assert_eq!(elected(&[holds("a", 5, &three), empty]), None);
+        let empty = HoldsResponse { holds: false, ..response("b", 0, &three) };
+        assert_eq!(elected(&[response("a", 5, &three), empty]), None);
     }
 }

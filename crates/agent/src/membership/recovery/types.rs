@@ -21,13 +21,13 @@ pub(crate) struct RecoveryRequest {
     /// The backup to restore. `None` uses this agent's own log.
     pub(crate) backup: Option<Backup>,
     /// Another cluster that this host is in, which the recovered one supersedes.
-    pub(crate) gives_way: Option<ClusterId>,
-    /// Whether the superseded cluster must be closed first. If not, it is lost too.
-    pub(crate) closes: bool,
+    pub(crate) superseded: Option<ClusterId>,
+    /// Whether the superseded cluster must be closed first. False if that cluster is lost too.
+    pub(crate) closes_superseded: bool,
     /// The state of the superseded cluster, unless it is lost.
     pub(crate) replaced: Option<Arc<Fleet>>,
     /// Hosts whose disks are gone.
-    pub(crate) gone: BTreeSet<HostId>,
+    pub(crate) lost_hosts: BTreeSet<HostId>,
     /// The operator and the reason.
     pub(crate) by: Operator,
 }
@@ -38,11 +38,14 @@ impl RecoveryRequest {
     /// Fails if the host has since joined another cluster, or has agreed to form one, which the others may complete
     /// without it.
     pub(crate) fn check(&self, record: &Record) -> Result<(), RecoveryError> {
-        if let Some(roster) = record.bound() {
-            return Err(RecoveryError::Forms { from: self.from.clone(), cluster: roster.cluster.clone() });
+        if let Some(roster) = record.bound_roster() {
+            return Err(RecoveryError::FormingOther {
+                from: self.from.clone(),
+                cluster: roster.cluster.clone(),
+            });
         }
-        if record.cluster().filter(|own| **own != self.from) != self.gives_way.as_ref() {
-            return Err(RecoveryError::Elsewhere { from: self.from.clone() });
+        if record.cluster().filter(|own| **own != self.from) != self.superseded.as_ref() {
+            return Err(RecoveryError::JoinedOther { from: self.from.clone() });
         }
         Ok(())
     }
@@ -53,7 +56,7 @@ impl RecoveryRequest {
 pub(crate) struct Recovered {
     pub(crate) cluster: ClusterId,
     /// The last revision of the old cluster that the new one includes.
-    pub(crate) last: Revision,
+    pub(crate) last_revision: Revision,
 }
 
 /// A failed recovery. Nothing has changed.
@@ -63,19 +66,19 @@ pub(crate) enum RecoveryError {
     #[error("rebuild cluster {cluster}")]
     Log { cluster: ClusterId, source: OpenError },
     #[error("rebuild cluster {cluster}: this agent has no copy of its log")]
-    Nothing { cluster: ClusterId },
+    NoLog { cluster: ClusterId },
     /// This host has agreed to form a cluster, which the others may complete without asking it again.
     #[error("rebuild cluster {from}: this host has agreed to form another cluster, {cluster}")]
-    Forms {
+    FormingOther {
         from: ClusterId,
         /// The cluster that is being formed.
         cluster: ClusterId,
     },
     /// This host's cluster changed after the request was validated.
     #[error("rebuild cluster {from}: this host has joined another cluster in the meantime")]
-    Elsewhere { from: ClusterId },
+    JoinedOther { from: ClusterId },
     #[error("create the directory for the new log")]
-    Place(#[from] StateError),
+    CreateDir(#[from] StateError),
     #[error("record this host's switch to the new cluster")]
     Record(#[source] FileError),
     #[error("read the ledgers of this host's services")]
@@ -84,15 +87,17 @@ pub(crate) enum RecoveryError {
 
 impl RecoveryError {
     /// Advice for the operator, unless the error is an internal failure.
-    pub(crate) fn next(&self) -> Option<&'static str> {
+    pub(crate) fn hint(&self) -> Option<&'static str> {
         match self {
-            Self::Forms { .. } => Some(
+            Self::FormingOther { .. } => Some(
                 "wait until `deployinator status` shows that this cluster has formed, then run the command again to supersede it; if it is waiting for a host that is permanently gone, `deployinator cluster bootstrap --without HOST --reason WHY` forms it without that host",
             ),
-            Self::Elsewhere { .. } => Some("run the command again"),
-            Self::Log { .. } | Self::Nothing { .. } | Self::Place(_) | Self::Record(_) | Self::Ledger(_) => {
-                None
-            }
+            Self::JoinedOther { .. } => Some("run the command again"),
+            Self::Log { .. }
+            | Self::NoLog { .. }
+            | Self::CreateDir(_)
+            | Self::Record(_)
+            | Self::Ledger(_) => None,
         }
     }
 }
@@ -103,8 +108,8 @@ mod tests {
 
     use super::*;
 
-    fn record(standing: FormingState) -> Record {
-        Record { standing, ..Record::default() }
+    fn record(state: FormingState) -> Record {
+        Record { state, ..Record::default() }
     }
 
     fn roster() -> Roster {
@@ -114,33 +119,34 @@ mod tests {
 
     #[test]
     fn forming_or_foreign_host_cannot_recover() {
-        let founding = |gives_way: Option<&str>| RecoveryRequest {
+        let request = |superseded: Option<&str>| RecoveryRequest {
             from: "c1".parse().unwrap(),
             backup: None,
-            gives_way: gives_way.map(|cluster| cluster.parse().unwrap()),
-            closes: gives_way.is_some(),
+            superseded: superseded.map(|cluster| cluster.parse().unwrap()),
+            closes_superseded: superseded.is_some(),
             replaced: None,
-            gone: BTreeSet::new(),
+            lost_hosts: BTreeSet::new(),
             by: Operator::default(),
         };
         let member = |cluster: &str| record(FormingState::Member { cluster: cluster.parse().unwrap() });
-        for standing in [FormingState::Agreed(roster()), FormingState::Withdrawn(roster())] {
-            let error = founding(None).check(&record(standing)).unwrap_err();
+        for state in [FormingState::Agreed(roster()), FormingState::Withdrawn(roster())] {
+            let error = request(None).check(&record(state)).unwrap_err();
             assert!(error.to_string().contains("agreed to form another cluster, c9"), "{error}");
             assert!(
-                error.next().is_some_and(|next| next.contains("cluster bootstrap --without HOST")),
+                error.hint().is_some_and(|hint| hint.contains("cluster bootstrap --without HOST")),
                 "{error}"
             );
         }
-        for (expected, now) in [(None, member("c9")), (Some("c9"), member("c8")), (Some("c9"), member("c1"))]
+        for (expected, current) in
+            [(None, member("c9")), (Some("c9"), member("c8")), (Some("c9"), member("c1"))]
         {
-            let error = founding(expected).check(&now).unwrap_err();
-            assert!(matches!(error, RecoveryError::Elsewhere { .. }), "{error}");
+            let error = request(expected).check(&current).unwrap_err();
+            assert!(matches!(error, RecoveryError::JoinedOther { .. }), "{error}");
         }
-        for (expected, now) in
+        for (expected, current) in
             [(None, record(FormingState::Free)), (None, member("c1")), (Some("c9"), member("c9"))]
         {
-            founding(expected).check(&now).unwrap();
+            request(expected).check(&current).unwrap();
         }
     }
 }

@@ -1,7 +1,8 @@
 //! Verifies the announcement of a recovery. Any host could forge one, and would then lead the whole fleet.
 //!
-//! While a majority of the old voters answers, a member or two hosts must confirm it. Without such a majority one host
-//! is enough, because that is the situation after a recovery from a backup.
+//! While a majority of the old voters answers, the recovery must be confirmed by a member of the old cluster, or by two
+//! hosts that are in the new one. Without such a majority, one host's announcement is enough, because a cluster that
+//! was recovered from a backup starts with one host.
 
 use std::{collections::BTreeSet, net::SocketAddr};
 
@@ -25,40 +26,41 @@ pub(crate) async fn is_unconfirmed(
     membership: &Membership,
     successor: &Successor,
 ) -> bool {
-    if context.trust.is_none() || membership.link.node().state().borrow().gives_way.is_some() {
+    if context.trust.is_none() || membership.link.node().state().borrow().replaced_by.is_some() {
         return false;
     }
     let new = &successor.succession.cluster;
     // A former voter's replica has an outdated membership.
     let members = if membership.link.is_member() {
-        membership.link.group()
+        membership.link.member_addresses()
     } else {
         context.peers.members().into_iter().collect()
     };
-    let members = members.into_iter().filter(|address| *address != membership.link.me());
-    let asked = members.map(|address| {
-        survey::ask_one(context, membership.link.cluster(), address, context.connections.to(address))
+    let members = members.into_iter().filter(|address| *address != membership.link.own_address());
+    let calls = members.map(|address| {
+        survey::query_one(context, membership.link.cluster(), address, context.connections.get(address))
     });
-    let mut logs = vec![survey::here(membership)];
-    let mut answers = asked.collect::<FuturesUnordered<_>>().filter_map(ready);
+    let mut logs = vec![survey::local_response(membership)];
+    let mut answers = calls.collect::<FuturesUnordered<_>>().filter_map(ready);
     while let Some(answer) = answers.next().await {
         match answer {
-            SurveyResponse::Succeeded(theirs) if theirs.succession.cluster == *new => return false,
-            SurveyResponse::Succeeded(_) => (),
-            SurveyResponse::Holds { holds, .. } => logs.push(holds),
+            SurveyResponse::Replaced(reported) if reported.succession.cluster == *new => return false,
+            SurveyResponse::Replaced(_) => (),
+            SurveyResponse::Log { log, .. } => logs.push(log),
         }
     }
-    // An attacker can keep voters from accepting new connections, but not from using their open ones.
+    // The old majority counts as lost only if existing connections do not reach it either: an attacker can keep voters
+    // from accepting new connections, but not from using their open ones.
     if survey::electable(&logs).is_none() && membership.link.confirmed_members().is_none() {
         return false;
     }
-    // A cluster of two hosts has one member. The announcement is repeated, so the random sample eventually includes the
-    // other host.
+    // A cluster of two hosts may list only one as a member, so also ask a random sample of the other peers. The
+    // announcement is repeated, so the sample eventually includes the second host.
     let mut others = context.peers.all();
     others.retain(|address| !successor.members.contains(address));
     others.shuffle(&mut rand::rng());
-    let asked = successor.members.iter().chain(&others).take(MAX_WITNESSES);
-    let witnesses = join_all(asked.map(|address| witness(context, new, *address))).await;
+    let candidates = successor.members.iter().chain(&others).take(MAX_WITNESSES);
+    let witnesses = join_all(candidates.map(|address| witness(context, new, *address))).await;
     witnesses.into_iter().flatten().collect::<BTreeSet<_>>().len() < 2
 }
 
@@ -66,15 +68,15 @@ pub(crate) async fn is_unconfirmed(
 /// answer.
 async fn witness(context: &Context, cluster: &ClusterId, address: SocketAddr) -> Option<String> {
     let ask = |host| {
-        survey::ask_one(
+        survey::query_one(
             context,
             cluster,
             address,
             context.connections.connect(address, host, |endpoint| endpoint),
         )
     };
-    let SurveyResponse::Holds { holds, .. } = ask(None).await? else { return None };
-    let verified = ask(Some(holds.host.parse::<HostId>().ok()?)).await?;
+    let SurveyResponse::Log { log, .. } = ask(None).await? else { return None };
+    let verified = ask(Some(log.host.parse::<HostId>().ok()?)).await?;
     // Names in certificates are case-insensitive.
-    matches!(verified, SurveyResponse::Holds { .. }).then(|| holds.host.to_ascii_lowercase())
+    matches!(verified, SurveyResponse::Log { .. }).then(|| log.host.to_ascii_lowercase())
 }

@@ -27,9 +27,9 @@ pub(super) enum HookState {
 }
 
 impl HookState {
-    /// The state while `taker` is terminating the host.
-    pub(super) fn of(taker: Initiator, is_drained: bool) -> Self {
-        match (taker, is_drained) {
+    /// The state while `initiator` is terminating the host.
+    pub(super) fn of(initiator: Initiator, is_drained: bool) -> Self {
+        match (initiator, is_drained) {
             (Initiator::Group, true) => Self::Drained,
             (Initiator::Group, false) => Self::Draining,
             // A spot interruption cannot be delayed.
@@ -93,7 +93,7 @@ async fn delay_termination(
                 return;
             }
             Ok(true) => hook.heartbeat_interval(),
-            // The group drains its own registrations before it activates the hook, so retry until the hook is active.
+            // The hook is not active yet, so retry. Auto Scaling first drains the balancer targets that it registered.
             Ok(false) => RETRY_DELAY.min(hook.heartbeat_interval()),
             Err(fault) => {
                 last_warning.warn_if_new(&fault);

@@ -1,4 +1,4 @@
-//! Holds a termination while this host has the last copy of a secret or an upload.
+//! Delays this host's termination while it has the last copy of a secret or an uploaded release.
 //!
 //! No data is sent from here: other hosts fetch it themselves, and secrets only with a grant.
 
@@ -27,9 +27,10 @@ use crate::{
 };
 
 /// Long enough for a replacement to boot, and for an operator to grant it the secrets.
-const MAX_HOLD: Duration = Duration::from_secs(15 * 60);
-/// No replacement will come, and `terraform destroy` waits only ten minutes for the group.
-const MAX_HOLD_AT_ZERO: Duration = Duration::from_secs(2 * 60);
+const MAX_DELAY: Duration = Duration::from_secs(15 * 60);
+/// The limit if the Auto Scaling group is scaled to zero. No replacement host will come, and `terraform destroy` waits
+/// only ten minutes for the group.
+const MAX_DELAY_AT_ZERO: Duration = Duration::from_secs(2 * 60);
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -74,48 +75,49 @@ pub(super) struct LastCopies {
     pub(super) distribution: Arc<Distribution>,
     pub(super) cloud: Arc<dyn Lifecycle>,
     pub(super) notify: Notify,
-    pub(super) assigned: watch::Receiver<Arc<Assignment>>,
+    pub(super) assignments: watch::Receiver<Arc<Assignment>>,
 }
 
 impl LastCopies {
-    /// Checks for as long as `terminating` names an initiator, and sets `may_go` unless the termination must wait.
+    /// Looks for last copies while `terminating` is set, and sets `may_terminate` unless the termination must wait.
     pub(super) async fn run(
         &self,
         mut terminating: watch::Receiver<Option<Initiator>>,
-        may_go: &watch::Sender<bool>,
+        may_terminate: &watch::Sender<bool>,
     ) {
         while terminating.wait_for(Option::is_some).await.is_ok() {
-            let can_hold = *terminating.borrow() == Some(Initiator::Group);
+            let can_delay = *terminating.borrow() == Some(Initiator::Group);
             tokio::select! {
-                () = self.hold(can_hold, may_go) => (),
+                () = self.delay_termination(can_delay, may_terminate) => (),
                 _ = async { terminating.wait_for(Option::is_none).await.is_ok() } => (),
             }
-            may_go.send_replace(false);
+            may_terminate.send_replace(false);
             self.context.termination_notice.send_replace(None);
         }
     }
 
-    /// Never returns, because another host with a copy may be terminated meanwhile.
-    async fn hold(&self, can_hold: bool, may_go: &watch::Sender<bool>) {
+    /// Keeps `may_terminate` up to date. Never returns: even if another host has a copy now, it may be terminated too.
+    async fn delay_termination(&self, can_delay: bool, may_terminate: &watch::Sender<bool>) {
         let started = Instant::now();
         let mut limit = None;
         loop {
             let copies = self.find().await;
             self.context.termination_notice.send_replace(notice(&copies));
             if !copies.is_empty() && limit.is_none() {
-                // The drain may end while the following calls take their time.
-                may_go.send_replace(false);
-                let hold = if can_hold { self.max_hold().await } else { Duration::ZERO };
+                // Block the termination first, because the drain may finish during the slow calls below.
+                may_terminate.send_replace(false);
+                let hold = if can_delay { self.max_delay().await } else { Duration::ZERO };
                 limit = Some(hold);
                 self.report(&copies, hold).await;
             }
-            may_go.send_replace(copies.is_empty() || limit.is_some_and(|limit| started.elapsed() >= limit));
+            may_terminate
+                .send_replace(copies.is_empty() || limit.is_some_and(|limit| started.elapsed() >= limit));
             sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn max_hold(&self) -> Duration {
-        if self.cloud.is_scaled_to_zero().await.unwrap_or(false) { MAX_HOLD_AT_ZERO } else { MAX_HOLD }
+    async fn max_delay(&self) -> Duration {
+        if self.cloud.is_scaled_to_zero().await.unwrap_or(false) { MAX_DELAY_AT_ZERO } else { MAX_DELAY }
     }
 
     async fn report(&self, copies: &[LastCopy], hold: Duration) {
@@ -139,15 +141,15 @@ impl LastCopies {
     }
 
     async fn find(&self) -> Vec<LastCopy> {
-        let assignment = self.assigned.borrow().clone();
+        let assignment = self.assignments.borrow().clone();
         let mut copies = Vec::new();
-        for (service, here) in &assignment.services {
+        for (service, service_assignment) in &assignment.services {
             let has_secrets = assignment.secrets.get(service).is_some_and(|it| {
-                let holds_any = !it.held.versions.is_empty() || !it.held.staged.is_empty();
+                let holds_any = !it.stored.versions.is_empty() || !it.stored.staged.is_empty();
                 holds_any && !it.values().is_empty()
             });
             let spares = assignment.spares.iter().filter(|(name, _)| name == service).map(|(_, it)| it);
-            let releases = here.current.iter().chain(&here.stage).chain(spares);
+            let releases = service_assignment.current.iter().chain(&service_assignment.stage).chain(spares);
             let mut uploads: Vec<&ReleaseId> =
                 releases.filter(|it| it.is_uploaded()).map(|it| &it.id).collect();
             uploads.sort();
@@ -155,15 +157,15 @@ impl LastCopies {
             if !has_secrets && uploads.is_empty() {
                 continue;
             }
-            // If the list cannot be read, no other copy is proven.
+            // If the other hosts cannot be listed, assume that none has a copy.
             let mut others = secrets::transfer::hosts(&self.link, service).await.unwrap_or_default();
-            // A host that is being terminated excludes itself.
+            // Skipping excluded hosts also skips those that are being terminated, because they exclude themselves.
             others.retain(|it| it.host != self.link.host().as_str() && !it.silent && !it.excluded);
             if has_secrets && !others.iter().any(|it| it.granted && it.complete) {
                 copies.push(LastCopy::Secrets(service.clone()));
             }
             for release in uploads {
-                if self.is_only_here(service, release, &others).await {
+                if self.is_last_copy(service, release, &others).await {
                     copies.push(LastCopy::Upload(service.clone(), release.clone()));
                 }
             }
@@ -171,7 +173,7 @@ impl LastCopies {
         copies
     }
 
-    async fn is_only_here(&self, service: &ServiceName, release: &ReleaseId, others: &[SecretHost]) -> bool {
+    async fn is_last_copy(&self, service: &ServiceName, release: &ReleaseId, others: &[SecretHost]) -> bool {
         let request =
             CheckRequest { service: service.to_string(), release: release.to_string(), ..Default::default() };
         if !self.distribution.check(&request).await.is_ok_and(|own| own.present) {

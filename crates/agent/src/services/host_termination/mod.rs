@@ -1,8 +1,8 @@
 //! Drains this host when the cloud is about to terminate it, and readmits it if the termination is cancelled.
 //!
-//! `model::notice` decides which requests go to the fleet and when the host may be terminated. The fleet drains the host as
-//! it would for an operator. If it does not do so in time, for example without a quorum, the host deregisters its own
-//! targets and leaves its processes running.
+//! `model::termination` decides which requests go to the fleet and when the host may be terminated. The fleet drains
+//! the host as it would for an operator. If it does not do so in time, for example without a quorum, the host
+//! deregisters its own targets and leaves its processes running.
 //!
 //! By design, this module never stops a service before it has drained, and keeps no record of its requests.
 
@@ -17,7 +17,7 @@ use std::{
 use futures_util::future::join_all;
 use model::{
     ServiceName,
-    fleet::{Act, Assignment, PhaseKind, Reply},
+    fleet::{Assignment, Mutation, PhaseKind, Reply},
     host::{Retirement, Sighting},
     termination::{self, Initiator, Notice, Remaining},
 };
@@ -51,7 +51,7 @@ const BALANCER_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 pub(crate) struct Drainable {
     pub(crate) service: ServiceName,
-    pub(crate) seen: watch::Receiver<Option<Sighting>>,
+    pub(crate) sighting: watch::Receiver<Option<Sighting>>,
     pub(crate) targets: Vec<(Arc<dyn Balancer>, Target)>,
 }
 
@@ -61,7 +61,7 @@ pub(crate) async fn run(
     context: Arc<Context>,
     link: Link,
     distribution: Arc<Distribution>,
-    assigned: watch::Receiver<Arc<Assignment>>,
+    assignments: watch::Receiver<Arc<Assignment>>,
     running: watch::Receiver<RunningServices>,
     notify: Notify,
 ) {
@@ -73,42 +73,43 @@ pub(crate) async fn run(
         distribution,
         cloud: cloud.clone(),
         notify,
-        assigned: assigned.clone(),
+        assignments: assignments.clone(),
     };
     let watcher = NoticeWatcher {
         cloud: cloud.clone(),
         link,
-        assigned,
+        assignments,
         running,
         terminating: watch::Sender::new(None),
-        may_go: watch::Sender::new(false),
+        may_terminate: watch::Sender::new(false),
     };
     tokio::join!(
         watcher.watch(&task, state_sender),
         hook::run(&*cloud, state_receiver),
-        copies.run(watcher.terminating.subscribe(), &watcher.may_go),
+        copies.run(watcher.terminating.subscribe(), &watcher.may_terminate),
     );
 }
 
 struct NoticeWatcher {
     cloud: Arc<dyn Lifecycle>,
     link: Link,
-    assigned: watch::Receiver<Arc<Assignment>>,
+    assignments: watch::Receiver<Arc<Assignment>>,
     running: watch::Receiver<RunningServices>,
     terminating: watch::Sender<Option<Initiator>>,
-    /// No last copy of a secret or upload delays the termination.
-    may_go: watch::Sender<bool>,
+    /// False while the termination must wait, because this host may have the last copy of a secret or an upload.
+    may_terminate: watch::Sender<bool>,
 }
 
 impl NoticeWatcher {
     fn drainables(&self) -> Vec<Drainable> {
-        self.running.borrow().values().map(|running| running.exit.clone()).collect()
+        self.running.borrow().values().map(|running| running.drainable.clone()).collect()
     }
 
     async fn watch(&self, task: &Task, state_sender: watch::Sender<HookState>) {
         // The notice that the host is draining for, and when it arrived.
         let mut draining: Option<(Notice, Instant)> = None;
-        // The host has deregistered itself. Only the fleet can register it again, and must drain it first.
+        // Whether this host has removed itself from the balancer. If so, the drain continues even after a cancellation:
+        // only the fleet can register the host again, and only after draining it.
         let mut self_deregistered = false;
         let mut is_failing = false;
         let mut empty_polls = 0;
@@ -123,33 +124,33 @@ impl NoticeWatcher {
             is_failing = polled.is_err();
             if let Ok(active) = polled {
                 empty_polls = if active.is_some() { 0 } else { empty_polls + 1 };
-                let known = draining
+                let previous_notice = draining
                     .as_ref()
                     .filter(|_| empty_polls < POLLS_TO_CANCEL)
                     .map(|(notice, _)| notice.clone());
-                let active = active.or(known);
+                let active = active.or(previous_notice);
                 self_deregistered &= !self.drainables().iter().all(Drainable::is_drained);
                 let before = draining.filter(|_| active.is_some() || self_deregistered);
                 let since = before.as_ref().map(|(_, since)| *since);
-                if let Some(Notice { taker, reason }) = active.as_ref().filter(|_| since.is_none()) {
-                    info!(by = taker.name(), reason, "received a termination notice; draining this host");
+                if let Some(Notice { initiator, reason }) = active.as_ref().filter(|_| since.is_none()) {
+                    info!(by = initiator.name(), reason, "received a termination notice; draining this host");
                 }
                 let notice = active.clone().or(before.map(|(notice, _)| notice));
                 draining = notice.map(|notice| (notice, since.unwrap_or_else(Instant::now)));
-                if draining.is_some() || POLLS_TO_CANCEL <= empty_polls {
+                if draining.is_some() || empty_polls >= POLLS_TO_CANCEL {
                     self.propose_requests(draining.as_ref().map(|(notice, _)| notice)).await;
                 }
-                self.terminating.send_replace(active.as_ref().map(|notice| notice.taker));
+                self.terminating.send_replace(active.as_ref().map(|notice| notice.initiator));
                 let mut hook_state = HookState::Idle;
                 if let Some((_, since)) = &draining {
-                    let left = self.drain_all(since.elapsed() < FLEET_DRAIN_TIMEOUT).await;
-                    self_deregistered |= left.contains(&Remaining::Deregister);
-                    let is_drained =
-                        left.iter().all(|left| *left == Remaining::Nothing) && *self.may_go.borrow();
+                    let remaining = self.drain_all(since.elapsed() < FLEET_DRAIN_TIMEOUT).await;
+                    self_deregistered |= remaining.contains(&Remaining::Deregister);
+                    let is_drained = remaining.iter().all(|remaining| *remaining == Remaining::Nothing)
+                        && *self.may_terminate.borrow();
                     hook_state =
-                        active.map_or(HookState::Idle, |notice| HookState::of(notice.taker, is_drained));
+                        active.map_or(HookState::Idle, |notice| HookState::of(notice.initiator, is_drained));
                 }
-                state_sender.send_if_modified(|known| std::mem::replace(known, hook_state) != hook_state);
+                state_sender.send_if_modified(|current| std::mem::replace(current, hook_state) != hook_state);
             }
             sleep(if draining.is_some() { DRAINING_POLL_INTERVAL } else { POLL_INTERVAL }).await;
         }
@@ -157,10 +158,10 @@ impl NoticeWatcher {
 
     /// Proposes the requests that follow from the notice. Failed ones are retried at the next poll.
     async fn propose_requests(&self, notice: Option<&Notice>) {
-        let known = self.assigned.borrow().clone();
-        for (service, by, request) in termination::requests(notice, self.link.host(), &known) {
-            let act = Act::Ask { service: service.clone(), by, request };
-            let why = match self.link.propose(act, PROPOSAL_TIMEOUT).await {
+        let assignment = self.assignments.borrow().clone();
+        for (service, by, request) in termination::requests(notice, self.link.host(), &assignment) {
+            let mutation = Mutation::Request { service: service.clone(), by, request };
+            let why = match self.link.propose(mutation, PROPOSAL_TIMEOUT).await {
                 Ok((_, Reply::Refused(refusal))) => refusal.to_string(),
                 Ok(_) => continue,
                 Err(error) => Chain(&error).to_string(),
@@ -170,54 +171,56 @@ impl NoticeWatcher {
         }
     }
 
-    /// Drains every service, and returns the remaining step of each. While `is_asked` is set, the host waits for the
-    /// fleet to drain it instead of deregistering itself.
-    async fn drain_all(&self, is_asked: bool) -> Vec<Remaining> {
-        let known = self.assigned.borrow().clone();
+    /// Drains every service, and returns the remaining step of each. While `awaits_fleet` is set, the host waits for
+    /// the fleet to drain it instead of deregistering itself.
+    async fn drain_all(&self, awaits_fleet: bool) -> Vec<Remaining> {
+        let assignment = self.assignments.borrow().clone();
         let drainables = self.drainables();
-        let left = drainables.iter().map(|drainable| {
-            let here = known.services.get(&drainable.service);
+        let remaining = drainables.iter().map(|drainable| {
+            let service_assignment = assignment.services.get(&drainable.service);
             // Termination would interrupt a migration or job, and leave its result unknown.
-            let migrates = here.is_some_and(|here| here.migrate.is_some());
-            let runs_job = known.jobs.values().flat_map(|jobs| &jobs.runs).any(|run| run.started);
-            let left = drainable.drain(is_asked && here.is_some());
+            let migrates =
+                service_assignment.is_some_and(|service_assignment| service_assignment.migrate.is_some());
+            let runs_job = assignment.jobs.values().flat_map(|jobs| &jobs.runs).any(|run| run.started);
+            let remaining = drainable.drain(awaits_fleet && service_assignment.is_some());
             async move {
-                match left.await {
+                match remaining.await {
                     Remaining::Nothing if migrates || runs_job => Remaining::Wait,
-                    left => left,
+                    remaining => remaining,
                 }
             }
         });
-        join_all(left).await
+        join_all(remaining).await
     }
 }
 
 impl Drainable {
     fn is_drained(&self) -> bool {
-        self.seen.borrow().as_ref().is_some_and(|seen| seen.phase == PhaseKind::Parked)
+        self.sighting.borrow().as_ref().is_some_and(|sighting| sighting.phase == PhaseKind::Parked)
     }
 
-    async fn drain(&self, is_asked: bool) -> Remaining {
-        let Some(seen) = self.seen.borrow().clone() else { return Remaining::Wait };
-        // The old release would keep serving until the new one has joined the balancer, but a terminating host may not join.
-        let old_is_serving = seen.health.other.is_some_and(|other| other.step == Retirement::Serving);
-        let phase = if old_is_serving { PhaseKind::Steady } else { seen.phase };
+    async fn drain(&self, awaits_fleet: bool) -> Remaining {
+        let Some(sighting) = self.sighting.borrow().clone() else { return Remaining::Wait };
+        // In a blue-green update, the old release serves until the new one has joined the balancer, which may never
+        // happen on a terminating host. So drain the old release as if no update were in progress.
+        let old_is_serving = sighting.health.other.is_some_and(|other| other.step == Retirement::Serving);
+        let phase = if old_is_serving { PhaseKind::Steady } else { sighting.phase };
         let leaving = termination::TerminatingService {
             phase,
-            is_asked,
-            headful: !self.targets.is_empty(),
-            standing: None,
+            drain_requested: awaits_fleet,
+            has_balancer: !self.targets.is_empty(),
+            target_health: None,
         };
         if leaving.remaining() != Remaining::AskBalancer {
             return leaving.remaining();
         }
-        let left = join_all(
+        let remaining = join_all(
             self.targets.iter().map(|(balancer, target)| self.drain_target(leaving, &**balancer, target)),
         )
         .await;
         [Remaining::Deregister, Remaining::Wait]
             .into_iter()
-            .find(|most| left.contains(most))
+            .find(|step| remaining.contains(step))
             .unwrap_or(Remaining::Nothing)
     }
 
@@ -230,15 +233,16 @@ impl Drainable {
         let log_fault = |fault: &Fault| {
             warn!(service = %self.service, error = %Chain(fault), "cannot deregister from the balancer");
         };
-        let standing = with_timeout(balancer.health(target)).await.inspect_err(log_fault);
-        let Ok(standing) = standing else { return Remaining::Wait };
-        let left = termination::TerminatingService { standing: Some(&standing), ..leaving }.remaining();
-        if left == Remaining::Deregister {
+        let target_health = with_timeout(balancer.health(target)).await.inspect_err(log_fault);
+        let Ok(target_health) = target_health else { return Remaining::Wait };
+        let remaining =
+            termination::TerminatingService { target_health: Some(&target_health), ..leaving }.remaining();
+        if remaining == Remaining::Deregister {
             info!(service = %self.service, "deregistering from the balancer, because the fleet has not drained this host");
             // A failure is retried at the next poll.
             let _ = with_timeout(balancer.leave(target)).await.inspect_err(log_fault);
         }
-        left
+        remaining
     }
 }
 

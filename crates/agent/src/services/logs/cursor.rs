@@ -24,11 +24,11 @@ impl HostCursor {
         self.lock().all()
     }
 
-    pub(super) fn note(&self, item: &Item) {
-        let mut places = self.lock();
+    pub(super) fn advance(&self, item: &Item) {
+        let mut positions = self.lock();
         match item {
-            Item::Host(host) => host.places.iter().for_each(|place| places.seek(place)),
-            Item::Lines(_) | Item::Gap(_) => places.advance(item),
+            Item::Host(host) => host.places.iter().for_each(|position| positions.seek(position)),
+            Item::Lines(_) | Item::Gap(_) => positions.advance(item),
         }
     }
 }
@@ -41,8 +41,8 @@ impl Cursors {
     /// Starts from the positions in a caller's request.
     pub(crate) fn new(after: &[LogPlace]) -> Self {
         let mut all = Self::default();
-        for place in after {
-            all.0.entry(place.host.clone()).or_default().lock().seek(place);
+        for position in after {
+            all.0.entry(position.host.clone()).or_default().lock().seek(position);
         }
         all
     }
@@ -62,7 +62,7 @@ mod tests {
 
     use super::*;
 
-    fn place(host: &str, offset: u64) -> LogPlace {
+    fn position(host: &str, offset: u64) -> LogPlace {
         LogPlace::at(&LogKey { host: host.into(), instance: 0, stream: LogStream::Serve.into() }, 1, offset)
     }
 
@@ -70,12 +70,12 @@ mod tests {
     fn host_that_leaves_and_returns_resumes_from_its_position() {
         let h1 = "h1".parse().unwrap();
         let h2 = "h2".parse().unwrap();
-        let mut all = Cursors::new(&[place("h1", 10)]);
-        assert_eq!(all.of(&h1).all(), [place("h1", 10)]);
-        let places = vec![place("h1", 70)];
-        all.of(&h1).note(&Item::Host(LogHost { reached: true, places, ..LogHost::default() }));
+        let mut all = Cursors::new(&[position("h1", 10)]);
+        assert_eq!(all.of(&h1).all(), [position("h1", 10)]);
+        let positions = vec![position("h1", 70)];
+        all.of(&h1).advance(&Item::Host(LogHost { reached: true, places: positions, ..LogHost::default() }));
         // The handle that recorded the position has been dropped.
-        assert_eq!(all.of(&h1).all(), [place("h1", 70)]);
+        assert_eq!(all.of(&h1).all(), [position("h1", 70)]);
         assert!(all.of(&h2).all().is_empty(), "a new host starts with its last lines");
     }
 }

@@ -19,7 +19,7 @@ use supervisor::logs::{
 use tonic::Status;
 
 use super::{
-    Gone, Sender,
+    Disconnected, Sender,
     merge::{first_time, split_front},
     send,
 };
@@ -47,18 +47,18 @@ pub(crate) struct LocalLogs {
 
 /// The readers of all programs and instances.
 struct Readers {
-    own: LocalLogs,
+    logs: LocalLogs,
     writers: Vec<Writer>,
     wanted: Filter,
     follow: bool,
     instances: BTreeSet<u32>,
     all: Vec<(u32, Reader)>,
     /// Lines that were read, and wait for older lines of other readers.
-    held: BTreeMap<LogKey, (Age, LogLines)>,
+    buffered: BTreeMap<LogKey, (AttemptOrder, LogLines)>,
 }
 
-/// The order of attempts, for lines with the same time or none.
-type Age = (Option<Fence>, u64);
+/// Orders lines with equal or missing timestamps by their attempt, which is one start of a program.
+type AttemptOrder = (Option<Fence>, u64);
 
 /// A caller's position, by instance and program.
 type Positions = BTreeMap<(u32, LogStream), Position>;
@@ -80,15 +80,15 @@ impl LocalLogs {
     }
 
     /// Sends the requested logs, until they end or the caller disconnects.
-    pub(crate) async fn send(self, request: LogsRequest, to: Sender) {
+    pub(crate) async fn send(self, request: LogsRequest, sender: Sender) {
         let opened = blocking(move || Readers::open(self, &request)).await;
         let result = match opened {
-            Ok(readers) => readers.run(&to).await,
+            Ok(readers) => readers.run(&sender).await,
             Err(error) => Ok(Err(error)),
         };
         if let Ok(Err(error)) = result {
             // The caller may have disconnected.
-            let _ = to.send(Err(Status::internal(format!("read the logs: {error}")))).await;
+            let _ = sender.send(Err(Status::internal(format!("read the logs: {error}")))).await;
         }
     }
 }
@@ -99,12 +99,13 @@ async fn blocking<T: Send + 'static>(read: impl FnOnce() -> io::Result<T> + Send
 }
 
 impl Readers {
-    fn open(own: LocalLogs, request: &LogsRequest) -> io::Result<Self> {
+    fn open(logs: LocalLogs, request: &LogsRequest) -> io::Result<Self> {
         let stream = request.stream();
         let is_wanted = |writer: &Writer| stream == LogStream::Unspecified || stream == stream_of(*writer);
-        let here = request.after.iter().filter(|place| place.host == own.host.as_str());
-        let place = |place: &LogPlace| Position { attempt: place.attempt, offset: place.offset };
-        let after: Positions = here.map(|at| ((at.instance, at.stream()), place(at))).collect();
+        let local_positions = request.after.iter().filter(|position| position.host == logs.host.as_str());
+        let position = |position: &LogPlace| Position { attempt: position.attempt, offset: position.offset };
+        let after: Positions =
+            local_positions.map(|entry| ((entry.instance, entry.stream()), position(entry))).collect();
         let mut readers = Self {
             writers: Writer::ALL.into_iter().filter(is_wanted).collect(),
             wanted: Filter {
@@ -115,8 +116,8 @@ impl Readers {
             follow: request.follow,
             instances: BTreeSet::new(),
             all: Vec::new(),
-            held: BTreeMap::new(),
-            own,
+            buffered: BTreeMap::new(),
+            logs,
         };
         let tail = if request.whole_range { Tail::Untimed } else { Tail::Lines };
         let lines = after.is_empty().then_some(tail(request.tail_lines.into()));
@@ -124,28 +125,30 @@ impl Readers {
         Ok(readers)
     }
 
-    /// Opens readers for new instances, at their last `lines` lines or else at the caller's position. Returns whether there
-    /// were any.
+    /// Opens a reader for each log of the instances that have none yet. Readers start at the tail that `lines` selects,
+    /// or else at the caller's position in `after`. Returns whether there was a new instance.
     fn open_new(&mut self, lines: Option<Tail>, after: &Positions) -> io::Result<bool> {
-        let mut keepers = instances::dirs_in(&self.own.service);
-        let beside = instances::beside_dir(&self.own.service);
+        let mut keepers = instances::dirs_in(&self.logs.service);
+        let beside = instances::beside_dir(&self.logs.service);
         if beside.is_dir() {
             keepers.extend(
-                instances::dirs_in(&beside).into_iter().map(|(number, dir)| (LogKey::BESIDE + number, dir)),
+                instances::dirs_in(&beside)
+                    .into_iter()
+                    .map(|(number, dir)| (LogKey::SECOND_PORT_INSTANCE + number, dir)),
             );
         }
         keepers.retain(|instance, _| !self.instances.contains(instance));
         for (&instance, keeper) in &keepers {
-            let places = match lines {
+            let positions = match lines {
                 Some(lines) => last_lines(keeper, &self.writers, &self.wanted, lines)?,
                 None => {
                     let known = |writer| after.get(&(instance, stream_of(writer))).copied();
-                    let place = |writer: &Writer| (*writer, known(*writer).unwrap_or(Position::START));
-                    self.writers.iter().map(place).collect()
+                    let position = |writer: &Writer| (*writer, known(*writer).unwrap_or(Position::START));
+                    self.writers.iter().map(position).collect()
                 }
             };
-            for (writer, place) in places {
-                let reader = Reader::new(keeper, writer, self.wanted.clone(), place, self.follow)?;
+            for (writer, position) in positions {
+                let reader = Reader::new(keeper, writer, self.wanted.clone(), position, self.follow)?;
                 self.all.push((instance, reader));
             }
             self.instances.insert(instance);
@@ -153,15 +156,16 @@ impl Readers {
         Ok(!keepers.is_empty())
     }
 
-    async fn run(mut self, to: &Sender) -> Result<io::Result<()>, Gone> {
-        let mut current = false;
-        send(to, self.host_status(current)).await?;
+    async fn run(mut self, sender: &Sender) -> Result<io::Result<()>, Disconnected> {
+        let mut is_caught_up = false;
+        send(sender, self.host_status(is_caught_up)).await?;
         loop {
             let round = blocking(move || {
                 // An instance that starts during a follow is read from its beginning. Its start position is sent before
                 // reading, because a caller that gets a later position discards the earlier lines as already seen.
-                let announcement = self.open_new(None, &Positions::new())?.then(|| self.host_status(current));
-                let items = self.read_batches(current)?;
+                let announcement =
+                    self.open_new(None, &Positions::new())?.then(|| self.host_status(is_caught_up));
+                let items = self.read_batches(is_caught_up)?;
                 Ok((self, items, announcement))
             });
             let (items, announcement);
@@ -171,102 +175,109 @@ impl Readers {
             };
             let is_idle = items.is_empty();
             if let Some(announcement) = announcement {
-                send(to, announcement).await?;
+                send(sender, announcement).await?;
             }
             for item in items {
-                send(to, item).await?;
+                send(sender, item).await?;
             }
-            if is_idle && !current {
-                current = true;
-                send(to, self.host_status(current)).await?;
+            if is_idle && !is_caught_up {
+                is_caught_up = true;
+                send(sender, self.host_status(is_caught_up)).await?;
             }
             if is_idle && !self.follow {
                 return Ok(Ok(()));
             }
             if is_idle {
                 tokio::select! {
-                    () = to.closed() => return Err(Gone),
+                    () = sender.closed() => return Err(Disconnected),
                     () = tokio::time::sleep(POLL_INTERVAL) => (),
                 }
             }
         }
     }
 
-    fn host_status(&self, current: bool) -> Item {
-        let (host, places) = (self.own.host.to_string(), self.places());
-        Item::Host(LogHost { host, reached: true, reason: String::new(), places, current })
+    fn host_status(&self, is_caught_up: bool) -> Item {
+        let host = self.logs.host.to_string();
+        let positions = self.positions();
+        Item::Host(LogHost {
+            host,
+            reached: true,
+            reason: String::new(),
+            places: positions,
+            current: is_caught_up,
+        })
     }
 
     /// Reads one batch from each reader that has one, and merges their lines by time.
-    fn read_batches(&mut self, current: bool) -> io::Result<Vec<Item>> {
+    fn read_batches(&mut self, is_caught_up: bool) -> io::Result<Vec<Item>> {
         let mut items = Vec::new();
-        for at in 0..self.all.len() {
-            let log_key = self.log_key(at);
-            while !self.held.contains_key(&log_key) {
-                match self.all[at].1.read()? {
+        for index in 0..self.all.len() {
+            let log_key = self.log_key(index);
+            while !self.buffered.contains_key(&log_key) {
+                match self.all[index].1.read()? {
                     Read::AtEnd => break,
-                    Read::Gap(gap) => items.push(Item::Gap(write_gap(&log_key, gap))),
-                    Read::Lines { of, lines } => self.hold(&log_key, of, lines),
+                    Read::Gap(gap) => items.push(Item::Gap(encode_gap(&log_key, gap))),
+                    Read::Lines { attempt, lines } => self.buffer(&log_key, attempt, lines),
                 }
             }
         }
         while let Some(lines) = self.take_oldest() {
-            let is_used_up = !self.held.contains_key(&lines.log_key());
+            let is_used_up = !self.buffered.contains_key(&lines.log_key());
             items.push(Item::Lines(lines));
-            // In a backlog, this reader's next batch may be older than the lines that are held.
-            if is_used_up && !current {
+            // While catching up, read this reader's next batch first: it may be older than the other buffered lines.
+            if is_used_up && !is_caught_up {
                 break;
             }
         }
         Ok(items)
     }
 
-    fn hold(&mut self, log_key: &LogKey, of: Attempt, lines: Vec<Line>) {
-        // Each side numbers its own attempts, so only the grants' fences order attempts across sides.
-        let has_sides = self.instances.contains(&LogKey::BESIDE);
-        let age = if has_sides { (Some(of.fence), 0) } else { (None, of.number) };
+    fn buffer(&mut self, log_key: &LogKey, attempt: Attempt, lines: Vec<Line>) {
+        // The two sides of a blue-green service number their attempts independently, so order by fence instead.
+        let has_sides = self.instances.contains(&LogKey::SECOND_PORT_INSTANCE);
+        let attempt_order = if has_sides { (Some(attempt.fence), 0) } else { (None, attempt.number) };
         let batch = LogLines {
             host: log_key.host.clone(),
             instance: log_key.instance,
             stream: log_key.stream,
-            attempt: of.number,
-            fence: Some(of.fence.into()),
-            release: of.release.map(Into::into),
-            restored: of.restored,
-            task: of.task,
-            lines: write_lines(lines, &self.own.masks.with(&self.own.environment_files)),
+            attempt: attempt.number,
+            fence: Some(attempt.fence.into()),
+            release: attempt.release.map(Into::into),
+            restored: attempt.restored,
+            task: attempt.task,
+            lines: encode_lines(lines, &self.logs.masks.add_files(&self.logs.environment_files)),
         };
-        self.held.insert(log_key.clone(), (age, batch));
+        self.buffered.insert(log_key.clone(), (attempt_order, batch));
     }
 
-    /// Removes and returns the oldest held line, with the following lines of its batch up to the first line of any other batch.
+    /// Removes the oldest buffered line, with the following lines of its batch up to the first line of any other batch.
     fn take_oldest(&mut self) -> Option<LogLines> {
-        let order = |(age, batch): &(Age, LogLines)| (first_time(batch), *age);
-        let log_key = self.held.iter().min_by_key(|(_, held)| order(held))?.0.clone();
-        let (age, mut batch) = self.held.remove(&log_key)?;
-        let next = self.held.values().map(order).min();
-        let oldest = split_front(&mut batch, |time| next.is_none_or(|next| (time, age) <= next));
+        let order = |(attempt_order, batch): &(AttemptOrder, LogLines)| (first_time(batch), *attempt_order);
+        let log_key = self.buffered.iter().min_by_key(|(_, buffered)| order(buffered))?.0.clone();
+        let (attempt_order, mut batch) = self.buffered.remove(&log_key)?;
+        let next = self.buffered.values().map(order).min();
+        let oldest = split_front(&mut batch, |time| next.is_none_or(|next| (time, attempt_order) <= next));
         if !batch.lines.is_empty() {
-            self.held.insert(log_key, (age, batch));
+            self.buffered.insert(log_key, (attempt_order, batch));
         }
         Some(oldest)
     }
 
-    fn log_key(&self, at: usize) -> LogKey {
-        let (instance, reader) = &self.all[at];
+    fn log_key(&self, index: usize) -> LogKey {
+        let (instance, reader) = &self.all[index];
         let stream = stream_of(reader.writer()).into();
-        LogKey { host: self.own.host.to_string(), instance: *instance, stream }
+        LogKey { host: self.logs.host.to_string(), instance: *instance, stream }
     }
 
-    fn places(&self) -> Vec<LogPlace> {
-        let place = |at: usize| {
-            let log_key = self.log_key(at);
-            let held = self.held.get(&log_key).and_then(|(_, batch)| {
+    fn positions(&self) -> Vec<LogPlace> {
+        let position = |index: usize| {
+            let log_key = self.log_key(index);
+            let buffered = self.buffered.get(&log_key).and_then(|(_, batch)| {
                 Some(Position { attempt: batch.attempt, offset: batch.lines.first()?.offset })
             });
-            write_place(&log_key, held.unwrap_or(self.all[at].1.place()))
+            encode_position(&log_key, buffered.unwrap_or(self.all[index].1.position()))
         };
-        (0..self.all.len()).map(place).collect()
+        (0..self.all.len()).map(position).collect()
     }
 }
 
@@ -277,17 +288,17 @@ fn stream_of(writer: Writer) -> LogStream {
     }
 }
 
-fn write_place(log_key: &LogKey, place: Position) -> LogPlace {
-    LogPlace::at(log_key, place.attempt, place.offset)
+fn encode_position(log_key: &LogKey, position: Position) -> LogPlace {
+    LogPlace::at(log_key, position.attempt, position.offset)
 }
 
-fn write_gap(log_key: &LogKey, gap: Gap) -> LogGap {
-    let place = |place| Some(write_place(log_key, place));
-    LogGap { from: place(gap.from), to: place(gap.to), lost_bytes: gap.lost_bytes }
+fn encode_gap(log_key: &LogKey, gap: Gap) -> LogGap {
+    let position = |position| Some(encode_position(log_key, position));
+    LogGap { from: position(gap.from), to: position(gap.to), lost_bytes: gap.lost_bytes }
 }
 
-fn write_lines(lines: Vec<Line>, mask: &Mask) -> Vec<LogLine> {
-    let write = |Line { offset, next, text, cut, continued, at_ms, estimated }| {
+fn encode_lines(lines: Vec<Line>, mask: &Mask) -> Vec<LogLine> {
+    let write = |Line { offset, next, text, truncated: cut, continued, at_ms, estimated }| {
         let is_unfinished = next - offset <= text.len() as u64;
         let text = mask.apply(&text, cut || continued || is_unfinished);
         LogLine { offset, next, text, cut, continued, at_ms, estimated }
@@ -344,24 +355,26 @@ mod tests {
         let service = tempfile::tempdir().unwrap();
         write_log(&service, 0, "one\n");
         let local_logs = logs_in(&service);
-        let (to, mut items) = mpsc::channel(1);
-        let sending = tokio::spawn(local_logs.send(request(), to));
-        let mut places = BTreeMap::new();
+        let (sender, mut items) = mpsc::channel(1);
+        let sending = tokio::spawn(local_logs.send(request(), sender));
+        let mut positions = BTreeMap::new();
         let mut lines = Vec::new();
         let all = async {
             while lines.len() < 3 {
                 match items.recv().await.expect("the stream should stay open").unwrap() {
                     // Like a real caller, start an unknown log at the announced position.
                     Item::Host(host) => {
-                        for place in host.places {
-                            places.entry(place.log_key()).or_insert((place.attempt, place.offset));
+                        for position in host.places {
+                            positions
+                                .entry(position.log_key())
+                                .or_insert((position.attempt, position.offset));
                         }
                         if host.current && lines.len() == 1 {
                             write_log(&service, 1, "two\nthree\n");
                         }
                     }
                     Item::Lines(batch) => {
-                        let known = places[&batch.log_key()];
+                        let known = positions[&batch.log_key()];
                         let attempt = batch.attempt;
                         let new = batch.lines.into_iter().filter(|line| known < (attempt, line.next));
                         lines.extend(new.map(|line| line.text));

@@ -9,13 +9,13 @@ use model::HostId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use self::order::Order;
-use super::{Gone, Sender, send};
+use super::{Disconnected, Sender, send};
 
 /// The buffer for one caller, which is divided among the hosts. Each host can buffer two items, whatever its share.
 const BUFFER_BYTES: usize = 4 << 20;
 const HOST_BUFFER_LIMIT_BYTES: usize = 512 << 10;
 
-/// Hands out the inputs of a [`Merge`], which ends when this and all of them are dropped.
+/// Creates the [`Inlet`]s of a [`Merge`]. The merge ends once this value and every inlet are dropped.
 pub(crate) struct Inlets {
     /// Bounded by each inlet's `space`.
     sender: mpsc::UnboundedSender<Arrival>,
@@ -54,17 +54,19 @@ impl Inlets {
     ) -> (Self, Merge) {
         let (sender, arrivals) = mpsc::unbounded_channel();
         let share_bytes = (BUFFER_BYTES / hosts.len().max(1)).min(HOST_BUFFER_LIMIT_BYTES);
-        // No item takes more than half of a share, so a host is never blocked while its lines are held back.
+        // Lines are held back only while they fill at most half of the host's share. No item counts for more than the
+        // other half, so holding lines back never blocks a host.
         let order = Order::new(hosts.len(), share_bytes / 2, merges_by_time);
         let mut inlets = Self { sender, share_bytes, hosts: BTreeMap::new() };
         for host in hosts {
-            inlets.of(host);
+            inlets.for_host(host);
         }
         (inlets, Merge { arrivals, order })
     }
 
-    pub(crate) fn of(&mut self, host: &HostId) -> Inlet {
-        let (source, share_bytes) = (self.hosts.len(), self.share_bytes);
+    pub(crate) fn for_host(&mut self, host: &HostId) -> Inlet {
+        let source = self.hosts.len();
+        let share_bytes = self.share_bytes;
         let new = || Inlet {
             source,
             sender: self.sender.clone(),
@@ -77,36 +79,36 @@ impl Inlets {
 
 impl Inlet {
     /// Waits for space in this host's share of the buffer, and adds an item.
-    pub(crate) async fn send(&self, item: Item) -> Result<(), Gone> {
+    pub(crate) async fn send(&self, item: Item) -> Result<(), Disconnected> {
         let lines_bytes: usize = match &item {
             Item::Lines(batch) => batch.lines.iter().map(|line| size_of::<LogLine>() + line.text.len()).sum(),
             Item::Host(_) | Item::Gap(_) => 0,
         };
         let bytes = (size_of::<Arrival>() + lines_bytes).min(self.share_bytes / 2);
-        let space = self.space.clone().acquire_many_owned(bytes as u32).await.map_err(|_| Gone)?;
-        self.sender.send(Arrival { source: self.source, item, space }).map_err(|_| Gone)
+        let space = self.space.clone().acquire_many_owned(bytes as u32).await.map_err(|_| Disconnected)?;
+        self.sender.send(Arrival { source: self.source, item, space }).map_err(|_| Disconnected)
     }
 }
 
 impl Merge {
     /// Sends the merged items, until all inlets are dropped or the caller disconnects.
-    pub(crate) async fn run(mut self, to: &Sender) -> Result<(), Gone> {
+    pub(crate) async fn run(mut self, sender: &Sender) -> Result<(), Disconnected> {
         loop {
             let now = Instant::now();
             while let Ok(arrival) = self.arrivals.try_recv() {
                 self.order.push(arrival, now);
             }
             while let Some(item) = self.order.pop(now) {
-                send(to, item).await?;
+                send(sender, item).await?;
             }
             // Time spent on a slow caller does not count against any host.
             let idle_since = Instant::now();
             let wait = self.order.wait(idle_since);
             let received = tokio::select! {
-                () = to.closed() => return Err(Gone),
+                () = sender.closed() => return Err(Disconnected),
                 received = tokio::time::timeout(wait, self.arrivals.recv()) => received,
             };
-            self.order.waited(idle_since.elapsed());
+            self.order.record_wait(idle_since.elapsed());
             match received {
                 Ok(Some(arrival)) => self.order.push(arrival, Instant::now()),
                 Ok(None) => break,
@@ -114,7 +116,7 @@ impl Merge {
             }
         }
         while let Some(item) = self.order.take_oldest() {
-            send(to, item).await?;
+            send(sender, item).await?;
         }
         Ok(())
     }

@@ -18,7 +18,7 @@ pub(crate) use self::{
     cursor::{Cursors, HostCursor},
     local::LocalLogs,
     merge::{Inlet, Inlets},
-    relay::{Channel, Host},
+    relay::{Channel, HostRelay},
 };
 
 /// The stream of log items to a caller.
@@ -26,8 +26,8 @@ pub(crate) type Sender = mpsc::Sender<Result<Item, Status>>;
 
 /// The caller has disconnected.
 #[derive(Debug)]
-pub(crate) struct Gone;
+pub(crate) struct Disconnected;
 
-async fn send(to: &Sender, item: Item) -> Result<(), Gone> {
-    to.send(Ok(item)).await.map_err(|_| Gone)
+async fn send(sender: &Sender, item: Item) -> Result<(), Disconnected> {
+    sender.send(Ok(item)).await.map_err(|_| Disconnected)
 }

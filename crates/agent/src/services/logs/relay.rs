@@ -7,7 +7,7 @@ use model::{ClusterId, HostId};
 use tokio::{sync::mpsc, time::timeout};
 use tonic::{Code, Status, Streaming};
 
-use super::{Gone, HostCursor, Inlet, LocalLogs};
+use super::{Disconnected, HostCursor, Inlet, LocalLogs};
 use crate::cluster::{connections::Connections, link::VERSION};
 
 /// Time for a host to answer before it is reported as unreachable.
@@ -19,32 +19,32 @@ pub(crate) enum Channel {
     /// This host's files.
     LocalLogs(LocalLogs),
     /// The agent at `address`, over a dedicated connection.
-    Other { connections: Connections, address: SocketAddr, cluster: ClusterId },
+    Remote { connections: Connections, address: SocketAddr, cluster: ClusterId },
 }
 
 /// The relay of one host's logs to one caller.
-pub(crate) struct Host {
+pub(crate) struct HostRelay {
     pub(crate) host: HostId,
     pub(crate) channel: Channel,
     pub(crate) request: LogsRequest,
     /// The caller's position.
-    pub(crate) places: HostCursor,
+    pub(crate) cursor: HostCursor,
 }
 
-impl Host {
+impl HostRelay {
     /// Forwards the host's logs, and reports when the host becomes unreachable or reachable again. Without `follow`, it
     /// returns when all is sent or the host is unreachable.
-    pub(crate) async fn run(self, to: &Inlet) -> Result<(), Gone> {
+    pub(crate) async fn run(self, inlet: &Inlet) -> Result<(), Disconnected> {
         let mut unreachable = false;
         loop {
-            let lost = match self.open().await {
-                Ok(stream) => self.forward(stream, &mut unreachable, to).await?,
+            let failure = match self.open().await {
+                Ok(stream) => self.forward(stream, &mut unreachable, inlet).await?,
                 Err(reason) => Some(reason),
             };
-            let Some(reason) = lost else { return Ok(()) };
+            let Some(reason) = failure else { return Ok(()) };
             if !unreachable {
                 let host = LogHost { host: self.host.to_string(), reason, ..LogHost::default() };
-                to.send(Item::Host(host)).await?;
+                inlet.send(Item::Host(host)).await?;
             }
             if !self.request.follow {
                 return Ok(());
@@ -59,8 +59,8 @@ impl Host {
         &self,
         mut stream: Stream,
         unreachable: &mut bool,
-        to: &Inlet,
-    ) -> Result<Option<String>, Gone> {
+        inlet: &Inlet,
+    ) -> Result<Option<String>, Disconnected> {
         loop {
             let item = match stream.next().await {
                 Ok(Some(item)) => item,
@@ -71,30 +71,30 @@ impl Host {
             *unreachable = false;
             // Advance the position only after sending, so that undelivered items are requested again.
             let sent = item.clone();
-            to.send(item).await?;
-            self.places.note(&sent);
+            inlet.send(item).await?;
+            self.cursor.advance(&sent);
         }
     }
 
     async fn open(&self) -> Result<Stream, String> {
-        let request = LogsRequest { after: self.places.all(), ..self.request.clone() };
+        let request = LogsRequest { after: self.cursor.all(), ..self.request.clone() };
         match &self.channel {
-            Channel::LocalLogs(own) => {
+            Channel::LocalLogs(logs) => {
                 let (sender, receiver) = mpsc::channel(1);
-                tokio::spawn(own.clone().send(request, sender));
+                tokio::spawn(logs.clone().send(request, sender));
                 Ok(Stream::LocalLogs(receiver))
             }
-            Channel::Other { connections, address, cluster } => {
+            Channel::Remote { connections, address, cluster } => {
                 let request = v1::HostLogsRequest {
                     version: VERSION,
                     cluster: cluster.to_string(),
                     host: self.host.to_string(),
                     request: Some(request),
                 };
-                let mut client = AgentClient::new(connections.alone(*address))
+                let mut client = AgentClient::new(connections.dedicated(*address))
                     .max_decoding_message_size(api::MESSAGE_LIMIT_BYTES);
                 match timeout(OPEN_TIMEOUT, client.host_logs(request)).await {
-                    Ok(Ok(stream)) => Ok(Stream::Other(Box::new(stream.into_inner()))),
+                    Ok(Ok(stream)) => Ok(Stream::Remote(Box::new(stream.into_inner()))),
                     Ok(Err(status)) => Err(describe(&status)),
                     Err(_) => Err(format!("its agent did not answer within {} s", OPEN_TIMEOUT.as_secs())),
                 }
@@ -105,14 +105,14 @@ impl Host {
 
 enum Stream {
     LocalLogs(mpsc::Receiver<Result<Item, Status>>),
-    Other(Box<Streaming<v1::LogsResponse>>),
+    Remote(Box<Streaming<v1::LogsResponse>>),
 }
 
 impl Stream {
     async fn next(&mut self) -> Result<Option<Item>, Status> {
         match self {
             Self::LocalLogs(receiver) => receiver.recv().await.transpose(),
-            Self::Other(stream) => loop {
+            Self::Remote(stream) => loop {
                 match stream.message().await? {
                     // Skip a kind of item that only newer agents know.
                     Some(message) if message.item.is_none() => (),

@@ -12,7 +12,7 @@ use crate::{adapters::Adapters, configuration::Configuration, services::first_po
 
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Stands in until a release sets the service's port. No check of a target group depends on it.
+/// A placeholder for a service whose port no release has set yet. The target group checks do not depend on its value.
 const ANY_PORT: u16 = 8080;
 
 /// A step's result: a summary, or the cause of its failure and the fix.
@@ -56,12 +56,12 @@ async fn step(name: &str, check: impl Future<Output = Finding>) -> bool {
         ))
     };
     let finding = timeout(STEP_TIMEOUT, check).await.unwrap_or_else(timed_out);
-    let (word, text) = match &finding {
+    let (label, text) = match &finding {
         Ok(text) => ("ok", text),
         Err(text) => ("failed", text),
     };
     let line = text.split_whitespace().collect::<Vec<_>>().join(" ");
-    println!("{word}: {name}: {}", model::output::neutral(&model::output::redact(&line)));
+    println!("{label}: {name}: {}", model::output::sanitize(&model::output::redact(&line)));
     finding.is_ok()
 }
 
@@ -82,7 +82,7 @@ async fn check_inventory(settings: &Settings, inventory: &Arc<dyn Inventory>) ->
     })
 }
 
-/// One peer is enough to join through. The others may be booting.
+/// Passes if any peer answers: one is enough to join the cluster, and the others may be booting.
 async fn check_peers(settings: &Settings, inventory: &Arc<dyn Inventory>) -> Finding {
     let mut peers = inventory.list().await.map_err(|fault| Chain(&fault).to_string())?;
     peers.retain(|it| it.state == ListedState::Present && it.host != settings.agent.host);
@@ -156,9 +156,9 @@ async fn check_target_groups(
     name: &ServiceName,
     service: &config::Service,
 ) -> Finding {
-    let mut service = host::checks::definition::as_serving(settings, name, service);
+    let mut service = host::checks::definition::serving_settings(settings, name, service);
     if service.port().is_none() {
-        service = service.placed(&config::Definition { port: Some(ANY_PORT), ..Default::default() });
+        service = service.with_placement(&config::Definition { port: Some(ANY_PORT), ..Default::default() });
     }
     let Some(config::Balancer::Aws { groups }) = &service.balancer else {
         return Ok(format!("{name} has none"));

@@ -16,20 +16,21 @@ pub(crate) async fn program_warnings(settings: &Settings) -> Vec<String> {
     let Inventory::Program { program, poll, port } = &settings.inventory else { return Vec::new() };
     let inventory = adapters::program_inventory(settings, program, *poll, *port);
     // Ignore a listing error here; the inventory's notice reports it.
-    let all = ports::inventory::present(&inventory.list().await.unwrap_or_default()).count();
+    let total = ports::inventory::present(&inventory.list().await.unwrap_or_default()).count();
     let notice = inventory.notice().map(|notice| format!("this host {notice}"));
     notice
         .into_iter()
-        .chain(bootstrap_expect_warning(settings, all, "that inventory.command lists"))
+        .chain(bootstrap_expect_warning(settings, total, "that inventory.command lists"))
         .collect()
 }
 
-/// This is only a warning, because the fleet may have grown since the cluster formed.
-fn bootstrap_expect_warning(settings: &Settings, all: usize, source: &str) -> Option<String> {
-    let majority = all / 2 + 1;
+/// Warns if `cluster.bootstrap_expect` is less than a majority of the hosts. This is not an error, because the fleet may
+/// have grown since the cluster formed.
+fn bootstrap_expect_warning(settings: &Settings, total: usize, source: &str) -> Option<String> {
+    let majority = total / 2 + 1;
     (settings.cluster.bootstrap_expect < majority).then(|| {
         format!(
-            "cluster.bootstrap_expect: two clusters can form from the {all} hosts {source}; before the first one forms, set it to a majority ({majority} to {all})"
+            "cluster.bootstrap_expect: two clusters can form from the {total} hosts {source}; before the first one forms, set it to a majority ({majority} to {total})"
         )
     })
 }

@@ -4,7 +4,7 @@ use std::fs;
 
 use config::Settings;
 
-/// The names that may stand alone in `agent.log`: the crates that log, and their aliases.
+/// The targets that `agent.log` may name without a level: the crates that log, and their aliases.
 const LOG_TARGETS: [&str; 21] = [
     "agent",
     "api",
@@ -39,14 +39,15 @@ pub(super) fn warnings(settings: &Settings) -> Vec<String> {
     for (name, service) in &settings.services {
         for file in &service.programs.environment_files {
             let text = fs::read(&file.path).ok().and_then(|bytes| model::text::decode(&bytes).ok());
-            let found = environment_file(&text.unwrap_or_default()).into_iter();
-            warnings.extend(found.map(|text| format!("service {name}: {}{text}", file.path.display())));
+            let problems = environment_file(&text.unwrap_or_default()).into_iter();
+            warnings.extend(problems.map(|text| format!("service {name}: {}{text}", file.path.display())));
         }
     }
     warnings
 }
 
-/// Warns of lines that systemd's rules read differently from those of `.env` files. No value is quoted: it may be a secret.
+/// Warns of lines that mean something else in a systemd environment file than in a `.env` file. The warnings contain no
+/// values, which may be secrets.
 fn environment_file(text: &str) -> Vec<String> {
     let comment = |(line, name)| {
         format!(
@@ -68,12 +69,14 @@ mod tests {
     #[test]
     fn a_trailing_comment_is_reported_without_the_value() {
         let text = "# A=b # c\nURL=postgres://secret  # checked\nCOLOUR=#fff\nQUOTED='a # b'\nEMPTY= # b\n";
-        let found = environment_file(text);
-        assert_eq!(found.len(), 2, "{found:?}");
+        let problems = environment_file(text);
+        assert_eq!(problems.len(), 2, "{problems:?}");
         assert!(
-            found[0].starts_with(", line 2: ") && found[0].contains("URL") && !found[0].contains("secret")
+            problems[0].starts_with(", line 2: ")
+                && problems[0].contains("URL")
+                && !problems[0].contains("secret")
         );
-        assert!(found[1].starts_with(", line 5: "), "{found:?}");
+        assert!(problems[1].starts_with(", line 5: "), "{problems:?}");
         assert_eq!(environment_file("A=\"a\" # b"), [""; 0], "this line is an error, not a value");
         assert_eq!(
             [environment_file("# top\rA=1\r").len(), environment_file("A=1\r\nB=2\r\n").len()],

@@ -1,6 +1,6 @@
 //! The checks that `deployinatord check` and `deployinatord run` share.
 //!
-//! A warning does not stop the agent: an unmet requirement prevents a service from starting, or the setting is skipped.
+//! A warning does not stop the agent. At worst, the affected service cannot start, or the affected setting is ignored.
 
 pub(crate) mod connectivity;
 pub(crate) mod inventory;
@@ -22,7 +22,7 @@ pub(crate) fn warnings(settings: &Settings, cgroups: &Result<Delegation, CgroupE
     let mut stores = [&settings.store].into_iter().chain(settings.system.as_ref().map(|it| &it.store));
     let nix = stores.find_map(|store| match store {
         Store::Directory { .. } => None,
-        Store::Nix(nix) => nixstore::obstacle(nix.nix_bin.as_deref()),
+        Store::Nix(nix) => nixstore::installation_problem(nix.nix_bin.as_deref()),
     });
     let nix = nix.map(|why| format!("store: no release can be staged or started: {why}"));
     let notices = host::orphans::notices(settings).into_iter().chain(config::token_notices(&settings.people));
@@ -82,8 +82,8 @@ mod tests {
     #[test]
     fn a_minimal_configuration_has_no_warnings() {
         let dir = tempfile::tempdir().unwrap();
-        let own = if rustix::process::geteuid().is_root() { "user = 'root'" } else { "" };
-        assert_eq!(warnings(&settings(dir.path(), own)), [""; 0]);
+        let user_line = if rustix::process::geteuid().is_root() { "user = 'root'" } else { "" };
+        assert_eq!(warnings(&settings(dir.path(), user_line)), [""; 0]);
     }
 
     #[test]
@@ -91,8 +91,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let entry = "[people.bob]\nrole = 'deployer'\noidc.claims.actor_id = '4'\n\
                      oidc.issuer = 'https://token.actions.githubusercontent.com'";
-        let found = warnings(&settings(dir.path(), entry));
-        assert!(found.iter().any(|text| text.ends_with("to people.bob.oidc.claims")), "{found:?}");
+        let reported = warnings(&settings(dir.path(), entry));
+        assert!(reported.iter().any(|text| text.ends_with("to people.bob.oidc.claims")), "{reported:?}");
     }
 
     #[test]
@@ -103,15 +103,15 @@ mod tests {
         let service = format!(
             "user = \"no-such-user\"\nworking_directory = \"/no/such/place\"\nenvironment_files = [{file:?}]\n"
         );
-        let found = warnings(&settings(dir.path(), &service));
+        let reported = warnings(&settings(dir.path(), &service));
         let prefixes = [
             "service web: there is no user no-such-user on this host".to_owned(),
             "service web: working_directory /no/such/place does not exist".to_owned(),
             format!("service web: environment file {}, line 2: has no `=`", file.display()),
         ];
-        assert_eq!(found.len(), prefixes.len(), "{found:#?}");
-        for (found, prefix) in found.iter().zip(prefixes) {
-            assert!(found.starts_with(&prefix), "{found}");
+        assert_eq!(reported.len(), prefixes.len(), "{reported:#?}");
+        for (warning, prefix) in reported.iter().zip(prefixes) {
+            assert!(warning.starts_with(&prefix), "{warning}");
         }
     }
 
@@ -129,12 +129,12 @@ mod tests {
             nix_bin: Some(folder.path().to_owned()),
             store_dir: "/".into(),
         });
-        let found = warnings(&settings);
+        let reported = warnings(&settings);
         let about_nix = format!(
             "store: no release can be staged or started: there is no nix-store in {}: install Nix 2.8 or later, or set store.nix_bin",
             folder.path().display()
         );
-        assert!(found.iter().any(|text| text.starts_with(&about_nix)), "{found:?}");
-        assert!(!found.iter().any(|text| text.contains("releases are below it")), "{found:?}");
+        assert!(reported.iter().any(|text| text.starts_with(&about_nix)), "{reported:?}");
+        assert!(!reported.iter().any(|text| text.contains("releases are below it")), "{reported:?}");
     }
 }

@@ -1,4 +1,5 @@
-//! Defaults that grant more than most fleets want. Each warning names the key that changes it; setting the key to its default silences it.
+//! Warns about defaults that grant more access than most fleets want. Each warning names the configuration key to set.
+//! Setting that key explicitly silences the warning, even with the default value.
 
 use config::{Balancer, Inventory, Service, Settings, Store};
 use model::{Role, ServiceName, output::has_token};
@@ -8,35 +9,41 @@ use crate::adapters::headers_for;
 /// `is_root`: the agent runs as root.
 pub(super) fn warnings(settings: &Settings, is_root: bool) -> Vec<String> {
     let Settings { transport, access, .. } = settings;
-    let mut found = Vec::new();
+    let mut messages = Vec::new();
     if is_root && transport.tls.is_none() && !transport.insecure && access.all_local_accounts.is_none() {
-        found.push("every account on this machine is an admin of this agent, and can run programs as root: set access.local_accounts = \"root\"".to_owned());
+        messages.push("every account on this machine is an admin of this agent, and can run programs as root: set access.local_accounts = \"root\"".to_owned());
     }
     if transport.tls.as_ref().is_some_and(|tls| tls.aws) && access.unlisted_may_view.is_none() {
-        found.push("every role and user of this AWS account can read status and logs: set access.unlisted = \"none\"".to_owned());
+        messages.push("every role and user of this AWS account can read status and logs: set access.unlisted = \"none\"".to_owned());
     }
     if settings.system.is_some() && !is_root {
-        found.push("system releases need an agent that runs as root".to_owned());
+        messages.push("system releases need an agent that runs as root".to_owned());
     }
     let headers = settings
         .headers
         .iter()
         .filter_map(|entry| headers_for("store.headers", std::slice::from_ref(entry), &entry.url).err());
-    found.extend(headers.map(|fault| fault.source.to_string()));
+    messages.extend(headers.map(|fault| fault.source.to_string()));
     for (name, service) in &settings.services {
-        found.extend(
-            of_service(settings, name, service, is_root)
+        messages.extend(
+            service_warnings(settings, name, service, is_root)
                 .into_iter()
                 .map(|text| format!("service {name}: {text}")),
         );
     }
-    found
+    messages
 }
 
-fn of_service(settings: &Settings, name: &ServiceName, service: &Service, is_root: bool) -> Vec<String> {
-    let (programs, mut found) = (&service.programs, Vec::new());
+fn service_warnings(
+    settings: &Settings,
+    name: &ServiceName,
+    service: &Service,
+    is_root: bool,
+) -> Vec<String> {
+    let programs = &service.programs;
+    let mut messages = Vec::new();
     if is_root && programs.user.is_none() {
-        found.push(format!(
+        messages.push(format!(
             "it runs as root, so anyone who can deploy it controls this host: set service.{name}.user"
         ));
     }
@@ -44,27 +51,27 @@ fn of_service(settings: &Settings, name: &ServiceName, service: &Service, is_roo
     let mut others = settings.services.keys().cloned().chain([ServiceName::system()]);
     let signed = others.find(|other| settings.release_rules(other).is_some_and(|it| it.signatures.is_some()));
     if let Some(other) = signed.filter(|_| has_agents_rights && service.signatures.is_none()) {
-        found.push(format!("it runs unsigned code with the agent's rights, which can change the signers of {other}: give it a `user` or `signatures`"));
+        messages.push(format!("it runs unsigned code with the agent's rights, which can change the signers of {other}: give it a `user` or `signatures`"));
     }
     let uses_aws =
         |any: &Service| !any.secrets.is_empty() || matches!(any.balancer, Some(Balancer::Aws { .. }));
     let is_instance =
         matches!(settings.inventory, Inventory::Ec2(_)) || settings.services.values().any(uses_aws);
     if is_instance && programs.metadata.is_none() {
-        found.push(format!("it can read the instance's credentials, and use them to deregister targets or impersonate this host: give it a `user` and set service.{name}.metadata = false"));
+        messages.push(format!("it can read the instance's credentials, and use them to deregister targets or impersonate this host: give it a `user` and set service.{name}.metadata = false"));
     }
-    let shares_store = 1 < settings.services.len() && matches!(settings.store, Store::Directory { .. });
+    let shares_store = settings.services.len() > 1 && matches!(settings.store, Store::Directory { .. });
     let limited = settings
         .people
         .iter()
         .find(|(_, person)| Role::Deployer <= person.role && person.services.contains(name));
     if let Some((person, _)) = limited.filter(|_| shares_store && service.sources.is_empty()) {
-        found.push(format!("{person} may push any directory or address that the agent can read, including another service's: set service.{name}.sources"));
+        messages.push(format!("{person} may push any directory or address that the agent can read, including another service's: set service.{name}.sources"));
     }
     if service.channel.as_ref().is_some_and(|channel| has_token(&channel.url.to_string())) {
-        found.push("channel.url has a token in its query, which every voter stores: move it to a file listed in store.headers".to_owned());
+        messages.push("channel.url has a token in its query, which every voter stores: move it to a file listed in store.headers".to_owned());
     }
-    found
+    messages
 }
 
 #[cfg(test)]

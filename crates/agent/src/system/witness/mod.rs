@@ -1,6 +1,7 @@
-//! Confirms that this host accepts new connections, to its agent and to sshd.
+//! Confirms that this host still accepts new connections to its agent and to sshd during a system change.
 //!
-//! The witness is another agent, a waiting command line in a fleet of one, or this agent if `system.witnesses` is 0.
+//! A witness tests this by connecting to the host. It is normally another agent. In a single-host fleet it is a CLI
+//! client that runs with `--witness`, and if `system.witnesses` is 0 it is this agent itself.
 
 mod ssh;
 mod sshd;
@@ -21,7 +22,7 @@ use tokio::time::{sleep, timeout};
 use tonic::{Status, transport::Channel};
 
 use crate::{
-    cluster::link::{Link, within},
+    cluster::link::{Link, with_timeout},
     context::Context,
 };
 
@@ -45,27 +46,28 @@ pub(crate) async fn confirm(
     let request = CallBackRequest {
         cluster: link.cluster().to_string(),
         host: link.host().to_string(),
-        address: link.me().to_string(),
+        address: link.own_address().to_string(),
         nonce: challenge.nonce().to_owned(),
-        logins: sshd::permitted(&checks.ssh, SocketAddr::new(link.me().ip(), checks.ssh_port)).await?,
+        logins: sshd::permitted(&checks.ssh, SocketAddr::new(link.own_address().ip(), checks.ssh_port))
+            .await?,
         ssh_port: checks.ssh_port.into(),
         host_keys: checks.host_keys.clone(),
     };
     if !checks.needs_witness {
-        return examine(context, link.host(), link.me(), &request).await;
+        return check_reachable(context, link.host(), link.own_address(), &request).await;
     }
     let mut peers = peers(link);
     if peers.is_empty() {
         timeout(COMMAND_LINE_TIMEOUT, witnesses.for_clients.open().answered()).await.map_err(|_| {
             "no command line has reached the fleet's only host: use --witness, or set system.witnesses = 0"
         })?;
-        return ssh::check(&witnesses.pacing, link.me().ip(), &request).await;
+        return ssh::check(&witnesses.pacing, link.own_address().ip(), &request).await;
     }
     let first =
         witnesses.failed_attempts.fetch_add(1, Ordering::Relaxed) * WITNESSES_PER_ATTEMPT % peers.len();
     peers.rotate_left(first);
     peers.truncate(WITNESSES_PER_ATTEMPT);
-    let host_keys = ask(context, &peers, &request).await?;
+    let host_keys = ask_witnesses(context, &peers, &request).await?;
     witnesses.failed_attempts.store(0, Ordering::Relaxed);
     Ok(host_keys)
 }
@@ -76,7 +78,7 @@ pub(crate) fn peers(link: &Link) -> Vec<SocketAddr> {
     let Some(own) = fleet.hosts.get(link.host()).filter(|_| link.has_replica()) else {
         let members = link.peers().members();
         let known = if members.is_empty() { link.peers().all() } else { members.into_iter().collect() };
-        return known.into_iter().filter(|address| *address != link.me()).collect();
+        return known.into_iter().filter(|address| *address != link.own_address()).collect();
     };
     let mut others: Vec<_> =
         fleet.present().filter(|(host, _)| *host != link.host()).map(|(_, it)| it).collect();
@@ -86,16 +88,18 @@ pub(crate) fn peers(link: &Link) -> Vec<SocketAddr> {
 
 /// Asks the witnesses, and returns the first successful result. If all fail, reports a failed check in preference to an
 /// unreachable witness.
-async fn ask(
+async fn ask_witnesses(
     context: &Context,
     peers: &[SocketAddr],
     request: &CallBackRequest,
 ) -> Result<Vec<String>, String> {
     let call = |peer: SocketAddr| async move {
-        (peer, within(CALL_BACK_TIMEOUT, connect(context, peer, None).call_back(request.clone())).await)
+        (peer, with_timeout(CALL_BACK_TIMEOUT, connect(context, peer, None).call_back(request.clone())).await)
     };
-    let (mut waiting, mut pending) = (peers.iter().copied(), FuturesUnordered::new());
-    let (mut failed, mut unreachable) = (None, Vec::new());
+    let mut waiting = peers.iter().copied();
+    let mut pending = FuturesUnordered::new();
+    let mut failed = None;
+    let mut unreachable = Vec::new();
     loop {
         pending.extend(waiting.next().map(call));
         let answer = tokio::select! {
@@ -117,15 +121,16 @@ async fn ask(
     }
 }
 
-/// The witness's checks. SSH comes second, so that it is tried only on a machine whose agent has asked for it.
-pub(crate) async fn examine(
+/// Runs on the witness: connects to the host's agent, then to its sshd. The agent confirms the nonce first, so SSH is
+/// tried only on a machine that has asked for the check.
+pub(crate) async fn check_reachable(
     context: &Context,
     host: &HostId,
     address: SocketAddr,
     request: &CallBackRequest,
 ) -> Result<Vec<String>, String> {
     let knock = KnockRequest { nonce: request.nonce.clone() };
-    within(KNOCK_TIMEOUT, connect(context, address, Some(host.clone())).knock(knock))
+    with_timeout(KNOCK_TIMEOUT, connect(context, address, Some(host.clone())).knock(knock))
         .await
         .map_err(|status| format!("cannot reach the agent at {address}: {}", cause(&status)))?;
     ssh::check(&context.witnesses.pacing, address.ip(), request).await

@@ -62,17 +62,18 @@ pub(super) async fn check(
     let address = SocketAddr::new(host, port.ok_or("the SSH port or a key is invalid")?);
     let by_user = request.logins.chunk_by(|one, other| one.user == other.user);
     let batches: Vec<_> = by_user.flat_map(|logins| logins.chunks(KEYS_PER_CONNECTION)).collect();
-    let (began, first) = (Instant::now(), pacing.rejections(host));
+    let began = Instant::now();
+    let first = pacing.rejections(host);
     for turn in 0..batches.len() {
         let pause = pacing.pause(host);
-        if turn != 0 && START_WITHIN < began.elapsed() + pause {
+        if turn != 0 && began.elapsed() + pause > START_WITHIN {
             break;
         }
         sleep(pause).await;
         let logins = batches[(first + turn) % batches.len()];
         match timeout(CONNECTION_TIMEOUT, offer(pacing, address, logins, &request.host_keys)).await {
             Ok(Ok(Answer::Accepted(host_keys))) => return Ok(host_keys),
-            Ok(Ok(Answer::Rejected)) => pacing.rejected(host),
+            Ok(Ok(Answer::Rejected)) => pacing.record_rejection(host),
             Ok(Ok(Answer::Failed(why))) => return Err(format!("SSH to {address} failed: {why}")),
             Ok(Err(error)) => {
                 return Err(format!("cannot run ssh: {error}; every host needs the OpenSSH client"));
@@ -96,7 +97,8 @@ async fn offer(
     let mut child = command(dir.path(), address, logins, host_keys)?.spawn()?;
     let output = child.stderr.take().ok_or(io::ErrorKind::BrokenPipe)?;
     let mut lines = BufReader::new(output.take(MAX_OUTPUT_BYTES)).split(b'\n');
-    let (mut has_offered, mut last) = (false, String::new());
+    let mut has_offered = false;
+    let mut last = String::new();
     while let Some(line) = lines.next_segment().await? {
         let line = one_line(&String::from_utf8_lossy(&line));
         if line.starts_with("debug1: Server accepts key") {
@@ -105,7 +107,7 @@ async fn offer(
             return Ok(Answer::Accepted(keys.map(str::to_owned).collect()));
         }
         if let Some((_, software)) = line.split_once("remote software version ") {
-            pacing.connected(address.ip(), software);
+            pacing.record_connection(address.ip(), software);
         }
         has_offered |= line.starts_with("debug1: Authentications that can continue");
         if !line.starts_with("debug") {

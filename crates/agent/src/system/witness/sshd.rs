@@ -15,10 +15,11 @@ pub(super) async fn permitted(logins: &[SshLogin], address: SocketAddr) -> Resul
     for SshLogin { user, key } in logins {
         by_user.entry(user).or_default().push(v1::SshLogin { user: user.clone(), key: key.clone() });
     }
-    let (mut permitted, mut problem) = (Vec::new(), None);
+    let mut permitted = Vec::new();
+    let mut problem = None;
     for (user, logins) in by_user {
         let settings = settings(user, address).await.unwrap_or_default();
-        match forbidding(&settings, user, address.port()) {
+        match lockout_setting(&settings, user, address.port()) {
             Some(setting) => problem = Some(format!("sshd does not let {user} log in: it has {setting}")),
             None => permitted.extend(logins),
         }
@@ -28,7 +29,8 @@ pub(super) async fn permitted(logins: &[SshLogin], address: SocketAddr) -> Resul
 
 /// The output of `sshd -T`, if it can be run.
 async fn settings(user: &str, address: SocketAddr) -> Option<String> {
-    let (ip, port) = (address.ip(), address.port());
+    let ip = address.ip();
+    let port = address.port();
     let connection = format!("user={user},host={ip},addr={ip},laddr={ip},lport={port}");
     for program in PROGRAMS {
         let mut command = Command::new(program);
@@ -40,8 +42,9 @@ async fn settings(user: &str, address: SocketAddr) -> Option<String> {
     None
 }
 
-/// The setting that locks `user` out. Settings for another port belong to another sshd.
-pub(super) fn forbidding(settings: &str, user: &str, port: u16) -> Option<&'static str> {
+/// The setting in the `sshd -T` output that locks `user` out, if any. Output that does not list `port` describes a
+/// different sshd, and is ignored.
+pub(super) fn lockout_setting(settings: &str, user: &str, port: u16) -> Option<&'static str> {
     let has = |setting: &str| settings.lines().any(|line| line.eq_ignore_ascii_case(setting));
     let suffix = format!(":{port}");
     settings.lines().find(|line| line.starts_with("listenaddress ") && line.ends_with(&suffix))?;

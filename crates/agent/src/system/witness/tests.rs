@@ -19,7 +19,8 @@ use crate::context::witnesses::{challenges::Challenges, pacing::Pacing};
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 const NOBODY: u32 = 65534;
 
-/// As root, sshd would need the machine's privilege separation directory.
+/// A command that runs as `nobody` if the test runs as root. As root, sshd would need the machine's privilege
+/// separation directory.
 fn unprivileged(program: &str, dir: &Path) -> Command {
     let mut command = Command::new(program);
     if rustix::process::geteuid().is_root() {
@@ -72,26 +73,26 @@ async fn ssh_passes_only_with_a_listed_key_and_the_same_host_key() {
         let request = CallBackRequest { logins, ssh_port, host_keys: host_keys.into(), ..Default::default() };
         ssh::check(&Pacing::default(), LOOPBACK, &request).await
     };
-    let seen = check(&[&listed], &[]).await.unwrap();
-    assert_eq!(seen, [host]);
-    assert_eq!(check(&[&other, &other, &other, &other, &listed], &seen).await.unwrap(), seen);
+    let known_keys = check(&[&listed], &[]).await.unwrap();
+    assert_eq!(known_keys, [host]);
+    assert_eq!(check(&[&other, &other, &other, &other, &listed], &known_keys).await.unwrap(), known_keys);
     let assert_fails = |result: Result<_, String>, expected| {
         assert!(result.as_ref().is_err_and(|it| it.contains(expected)), "{result:?}");
     };
-    assert_fails(check(&[&other], &seen).await, "accepts no key");
+    assert_fails(check(&[&other], &known_keys).await, "accepts no key");
     assert_fails(check(&[&listed], &[other]).await, "the host key has changed");
-    assert_fails(check(&["two\nlines"], &seen).await, "is invalid");
+    assert_fails(check(&["two\nlines"], &known_keys).await, "is invalid");
     server.abort();
     let _ = server.await;
-    assert_fails(check(&[&listed], &seen).await, "Connection");
+    assert_fails(check(&[&listed], &known_keys).await, "Connection");
 }
 
 #[test]
 fn sshd_restriction_applies_per_user_and_port() {
     let settings = "port 22\nlistenaddress [::]:22\npermitrootlogin no\nmaxsessions 10\n";
-    assert_eq!(sshd::forbidding(settings, "root", 22), Some("PermitRootLogin no"));
-    assert_eq!(sshd::forbidding(settings, "ann", 22), None);
-    assert_eq!(sshd::forbidding(settings, "root", 2222), None);
+    assert_eq!(sshd::lockout_setting(settings, "root", 22), Some("PermitRootLogin no"));
+    assert_eq!(sshd::lockout_setting(settings, "ann", 22), None);
+    assert_eq!(sshd::lockout_setting(settings, "root", 2222), None);
 }
 
 #[tokio::test(start_paused = true)]
@@ -99,7 +100,7 @@ async fn checks_are_paced_only_if_sshd_has_penalties() {
     for (software, expected) in [("OpenSSH_9.2p1 Debian", [0; 4]), ("OpenSSH_10.0", [0, 1, 5, 5])] {
         let pacing = Pacing::default();
         for pause in expected.map(Duration::from_secs) {
-            pacing.connected(LOOPBACK, software);
+            pacing.record_connection(LOOPBACK, software);
             assert_eq!(pacing.pause(LOOPBACK), pause, "{software}");
             tokio::time::advance(pause).await;
         }

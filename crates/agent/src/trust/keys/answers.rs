@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use model::{
     HostId,
-    fleet::{Act, Fleet, KeyChange, Refusal, Reply, Ticket},
+    fleet::{Fleet, KeyChange, Mutation, Refusal, Reply, Ticket},
     key::{KeyId, Verified},
 };
-use tls::Excerpt;
+use tls::KeyringExcerpt;
 use tokio::time::timeout;
 use tracing::warn;
 
@@ -17,32 +17,33 @@ use crate::cluster::link::Link;
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Keys {
-    /// Answers a query from the agent of `asker`. Returns `None` if another agent must answer it.
-    pub(crate) async fn answer(&self, link: &Link, asker: &HostId, question: &Question) -> Option<Verdict> {
+    /// Answers a query from the agent of `caller`. Returns `None` if another agent must answer it.
+    pub(crate) async fn answer(&self, link: &Link, caller: &HostId, question: &Question) -> Option<Verdict> {
         if !link.is_member() || !link.node().state().borrow().supports_keyring() {
             return None;
         }
         let (wanted, result) = match question {
-            Question::Whose(keys) => (keys.clone(), Ok(())),
-            _ if !link.leads() => return None,
-            Question::Enter { proof, binding, at } => {
-                let result = match self.verify_proof(proof, *binding, *at).await {
+            Question::Lookup(keys) => (keys.clone(), Ok(())),
+            _ if !link.is_leader() => return None,
+            Question::Register { proof, binding, at: peer_ip } => {
+                let result = match self.verify_proof(proof, *binding, *peer_ip).await {
                     Ok((owner, token)) => commit_key(link, binding.key, verified_now(owner), token).await?,
                     Err(why) => Err(why),
                 };
                 ([binding.key].into(), result)
             }
             Question::Renew(renewal) => {
-                let is_own =
-                    |old: &KeyId| link.node().state().borrow().keyring.of(asker).any(|key| key == *old);
+                let is_own = |old: &KeyId| {
+                    link.node().state().borrow().keyring.host_keys(caller).any(|key| key == *old)
+                };
                 let Some([old, new]) = renewal.keys().filter(|[old, _]| is_own(old)) else {
-                    return Some(Err(format!("the new key is not signed by a known key of {asker}")));
+                    return Some(Err(format!("the new key is not signed by a known key of {caller}")));
                 };
                 ([new].into(), commit(link, KeyChange::Renew { old, new }).await?)
             }
         };
         let mut hosts = link.member_hosts();
-        hosts.push(asker.clone());
+        hosts.push(caller.clone());
         let fleet = link.node().state().borrow().clone();
         let is_included = |key: &KeyId, known: &Verified| {
             wanted.contains(key) || known.owner.host().is_some_and(|host| hosts.contains(host))
@@ -51,9 +52,13 @@ impl Keys {
     }
 }
 
-pub(super) fn excerpt(link: &Link, fleet: &Fleet, wanted: impl Fn(&KeyId, &Verified) -> bool) -> Excerpt {
+pub(super) fn excerpt(
+    link: &Link,
+    fleet: &Fleet,
+    wanted: impl Fn(&KeyId, &Verified) -> bool,
+) -> KeyringExcerpt {
     let keys = fleet.keyring.keys.iter().filter(|(key, known)| wanted(key, known));
-    Excerpt {
+    KeyringExcerpt {
         cluster: link.cluster().clone(),
         revision: fleet.revision,
         keys: keys.map(|(key, known)| (*key, known.clone())).collect(),
@@ -83,7 +88,8 @@ pub(super) async fn commit_key(
             Err(refusal.to_string())
         }
     };
-    // A CLI presents the same token to several agents at once.
+    // A CLI presents the same token to several agents at once, so this attempt may have been refused as a replay.
+    // That is still a success if another attempt has committed the key.
     let is_same = |known: &Verified| known.owner == verified.owner && known.is_valid(verified.at);
     let is_committed = link.node().state().borrow().keyring.keys.get(&key).is_some_and(is_same);
     Some(if is_committed { Ok(()) } else { result })
@@ -92,7 +98,7 @@ pub(super) async fn commit_key(
 /// Commits a change, and waits until the local replica has applied it.
 pub(super) async fn commit(link: &Link, change: KeyChange) -> Option<Result<(), String>> {
     let (revision, reply) =
-        link.propose_locally(&link.command(Act::Key(change)), COMMIT_TIMEOUT).await.ok()?;
+        link.propose_locally(&link.command(Mutation::Key(change)), COMMIT_TIMEOUT).await.ok()?;
     let mut state = link.node().state();
     timeout(COMMIT_TIMEOUT, state.wait_for(|fleet| revision <= fleet.revision)).await.ok()?.ok()?;
     Some(if let Reply::Refused(refusal) = reply { Err(refusal.to_string()) } else { Ok(()) })

@@ -27,10 +27,10 @@ use model::{
     key::{KeyId, Owner, Verified},
 };
 use ports::fault::Chain;
-use tls::{Answer, Binding, Book, Credentials, Entry, Identity, Notary, Proof};
+use tls::{Binding, Book, Credentials, Entry, Identity, Notary, NotaryFuture, Proof};
 use tracing::{info, warn};
 
-pub(crate) use self::{queries::Question, sync::keep};
+pub(crate) use self::{queries::Question, sync::maintain};
 use host::clock;
 
 /// Claims that identify a CI job in the audit trail.
@@ -47,7 +47,7 @@ pub(crate) struct Keys {
     /// The fleet names that a token's audience may contain.
     fleets: Vec<String>,
     cloud: Option<Box<dyn CloudIdentity>>,
-    tokens: Mutex<Option<(BTreeSet<String>, Arc<oidc::Verifier>)>>,
+    token_verifier: Mutex<Option<(BTreeSet<String>, Arc<oidc::Verifier>)>>,
     /// Set once this agent has joined a cluster.
     link: OnceLock<Link>,
     warned: Mutex<Option<Instant>>,
@@ -72,20 +72,20 @@ impl Keys {
             configuration,
             fleets,
             cloud,
-            tokens: Mutex::default(),
+            token_verifier: Mutex::default(),
             link: OnceLock::new(),
             warned: Mutex::default(),
         }
     }
 
-    /// The verifier for the issuers of the last reload.
-    fn tokens(&self) -> Arc<oidc::Verifier> {
+    /// The OIDC token verifier. It is cached, and rebuilt when a reload changes the configured issuers.
+    fn token_verifier(&self) -> Arc<oidc::Verifier> {
         let issuers: BTreeSet<_> =
             oidc_rules(&self.configuration.settings()).map(|rule| rule.issuer.clone()).collect();
-        let mut tokens = self.tokens.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        tokens.take_if(|(known, _)| *known != issuers);
+        let mut cached = self.token_verifier.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        cached.take_if(|(known, _)| *known != issuers);
         let new = || (issuers.clone(), Arc::new(oidc::Verifier::new(issuers.iter().cloned().collect())));
-        tokens.get_or_insert_with(new).1.clone()
+        cached.get_or_insert_with(new).1.clone()
     }
 
     fn cloud(&self) -> Result<&dyn CloudIdentity, String> {
@@ -96,12 +96,15 @@ impl Keys {
     }
 
     async fn admit_key(&self, proof: &Proof, binding: Binding, at: IpAddr) -> Result<(), String> {
-        let refused = match self.ask(&Question::Enter { proof: proof.clone(), binding, at }).await {
+        let refused = match self.query(&Question::Register { proof: proof.clone(), binding, at }).await {
             // The leader's clock or its connection to STS may be at fault. Verify locally, so that people keep read-only
             // access and can diagnose that.
             Some(Err(why))
                 if matches!(proof, Proof::Aws(_))
-                    && !self.link.get().is_some_and(|link| link.peers().has(at) || link.leads()) =>
+                    && !self
+                        .link
+                        .get()
+                        .is_some_and(|link| link.peers().contains_ip(at) || link.is_leader()) =>
             {
                 Some(why)
             }
@@ -120,7 +123,7 @@ impl Keys {
             );
             checked.map_err(|refusal| refusal.to_string())?;
         }
-        self.book.note(binding.key, owner, token).map_err(|refusal| refusal.to_string())
+        self.book.record(binding.key, owner, token).map_err(|refusal| refusal.to_string())
     }
 
     /// Verifies a proof and returns its owner. Fails if this host does not admit that owner.
@@ -151,15 +154,15 @@ impl Keys {
         let audiences =
             self.fleets.iter().flat_map(|fleet| [None, Some(key)].map(|key| tls::audience(fleet, key)));
         let audiences: Vec<String> = audiences.collect();
-        let verified = self.tokens().verify(token, &audiences, SystemTime::now()).await;
-        let oidc::Verified { issuer, id, ends, mut claims } =
+        let verified = self.token_verifier().verify(token, &audiences, SystemTime::now()).await;
+        let oidc::VerifiedToken { issuer, id, expires_at, mut claims } =
             verified.map_err(|error| Chain(&error).to_string())?;
         claims.retain(|name, value| {
             let is_needed = AUDITED_CLAIMS.contains(&name.as_str())
                 || oidc_rules(&self.configuration.settings()).any(|rule| rule.claims.contains_key(name));
             is_needed && value.len() <= CLAIM_LIMIT_BYTES
         });
-        let ticket = Ticket { ends: tls::wall_time(ends), number: format!("{issuer} {id}") };
+        let ticket = Ticket { expires_at: tls::wall_time(expires_at), nonce: format!("{issuer} {id}") };
         Ok((Owner::Token { issuer, claims }, Some(ticket)))
     }
 }
@@ -181,14 +184,14 @@ impl Notary for Keys {
         oidc_rules(&self.configuration.settings()).next().is_some()
     }
 
-    fn prove(&self, binding: Binding) -> Answer<'_, Result<Proof, String>> {
+    fn prove(&self, binding: Binding) -> NotaryFuture<'_, Result<Proof, String>> {
         Box::pin(async move { self.cloud()?.prove(binding).await.map(Proof::Aws) })
     }
 
-    fn knows(&self, key: KeyId, at: IpAddr) -> Answer<'_, bool> {
+    fn knows(&self, key: KeyId, at: IpAddr) -> NotaryFuture<'_, bool> {
         Box::pin(async move {
-            // The leader checks a person's requests, so it must know the key too. Hosts authenticate to the leader
-            // themselves.
+            // A person's key is trusted only once the fleet has confirmed it, because the leader checks that person's
+            // requests too. A host's key needs no confirmation: hosts authenticate to the leader themselves.
             let valid = || {
                 let has_lapsed = |entry: &Entry| {
                     roles::has_lapsed(&self.configuration.settings(), &entry.verified, clock::wall())
@@ -202,20 +205,20 @@ impl Notary for Keys {
             if is_trusted() {
                 return true;
             }
-            match self.ask(&Question::Whose([key].into())).await {
+            match self.query(&Question::Lookup([key].into())).await {
                 Some(_) => is_trusted(),
                 None => valid().is_some(),
             }
         })
     }
 
-    fn verify(&self, proof: Proof, binding: Binding, at: IpAddr) -> Answer<'_, Result<(), String>> {
+    fn verify(&self, proof: Proof, binding: Binding, at: IpAddr) -> NotaryFuture<'_, Result<(), String>> {
         Box::pin(async move {
             let verdict = self.admit_key(&proof, binding, at).await;
-            // The connection may have been dropped by now, and would not report the cause.
+            // Log the failure here, because the connection that would report it may have been dropped by now.
             let mut warned = self.warned.lock().unwrap_or_else(PoisonError::into_inner);
             if let Err(why) = &verdict
-                && warned.is_none_or(|last| WARNING_INTERVAL <= last.elapsed())
+                && warned.is_none_or(|last| last.elapsed() >= WARNING_INTERVAL)
             {
                 *warned = Some(Instant::now());
                 warn!(%at, why, "rejected a key that could not be verified");

@@ -23,14 +23,16 @@ const RENEWAL_AGE: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 const RENEWAL_OVERLAP: Duration = Duration::from_secs(15);
 
 /// Runs for as long as this agent is in a cluster.
-pub(crate) async fn keep(trust: Trust, link: Link) {
+pub(crate) async fn maintain(trust: Trust, link: Link) {
     let _ = trust.keys.link.set(link.clone());
     tokio::join!(follow_keyring(&trust, &link), renew(&trust, &link));
 }
 
 async fn follow_keyring(trust: &Trust, link: &Link) {
     let keys = &trust.keys;
-    let (mut merged, mut members, mut due) = (None, link.peers().members(), Instant::now());
+    let mut merged = None;
+    let mut members = link.peers().members();
+    let mut due = Instant::now();
     loop {
         let is_due = due <= Instant::now();
         if is_due {
@@ -38,25 +40,28 @@ async fn follow_keyring(trust: &Trust, link: &Link) {
         }
         let fleet = link.node().state().borrow().clone();
         if link.is_member() && fleet.supports_keyring() {
-            if link.leads() && commit_local_keys(trust, link, &fleet).await {
+            if link.is_leader() && commit_local_keys(trust, link, &fleet).await {
                 continue;
             }
             let before = merged.replace(fleet.keyring.clone());
             if is_due || before.is_none_or(|before| !Arc::ptr_eq(&before, &fleet.keyring)) {
                 keys.book.merge(&answers::excerpt(link, &fleet, |_, _| true), |_| true);
             }
-            if is_due && !link.leads() && keys.book.bans().iter().any(|ban| !matches!(ban, Ban::Person(_))) {
+            if is_due
+                && !link.is_leader()
+                && keys.book.bans().iter().any(|ban| !matches!(ban, Ban::Person(_)))
+            {
                 keys.refresh_bans(link).await;
             }
         } else if std::mem::replace(&mut members, link.peers().members()) != members || is_due {
-            keys.ask(&Question::Whose(keys.book.find(|_| true).into_keys().collect())).await;
+            keys.query(&Question::Lookup(keys.book.find(|_| true).into_keys().collect())).await;
         }
         let keyring = fleet.keyring.clone();
         drop(fleet);
         let mut state = link.node().state();
         tokio::select! {
             () = host::clock::tick(POLL_INTERVAL) => (),
-            true = async { state.wait_for(|now| !Arc::ptr_eq(&keyring, &now.keyring)).await.is_ok() } => (),
+            true = async { state.wait_for(|latest| !Arc::ptr_eq(&keyring, &latest.keyring)).await.is_ok() } => (),
         }
     }
 }
@@ -66,14 +71,15 @@ async fn follow_keyring(trust: &Trust, link: &Link) {
 async fn commit_local_keys(Trust { credentials, keys }: &Trust, link: &Link, fleet: &Fleet) -> bool {
     let is_new = |key: &KeyId| !fleet.keyring.keys.contains_key(key);
     if let Some(key) = credentials.own_key().filter(is_new) {
-        let owner = Owner::Host { host: link.host().clone(), address: link.me().ip().to_canonical() };
-        let old = fleet.keyring.of(link.host()).next();
-        let done = match old {
-            // A single-host fleet has no other way to recover from a lost key.
+        let owner =
+            Owner::Host { host: link.host().clone(), address: link.own_address().ip().to_canonical() };
+        let old = fleet.keyring.host_keys(link.host()).next();
+        let result = match old {
+            // The leader replaces its own old key. A single-host fleet has no other way to recover from a lost key.
             Some(old) => answers::commit(link, KeyChange::Renew { old, new: key }).await,
             None => answers::commit_key(link, key, verified_now(owner), None).await,
         };
-        if done == Some(Ok(())) {
+        if result == Some(Ok(())) {
             return true;
         }
     }
@@ -83,7 +89,7 @@ async fn commit_local_keys(Trust { credentials, keys }: &Trust, link: &Link, fle
             continue;
         }
         match answers::commit_key(link, key, entry.verified, entry.token).await {
-            Some(Ok(())) => drop(keys.ask(&Question::Whose([key].into())).await),
+            Some(Ok(())) => drop(keys.query(&Question::Lookup([key].into())).await),
             Some(Err(_)) => keys.book.forget(key),
             None => break,
         }
@@ -92,10 +98,10 @@ async fn commit_local_keys(Trust { credentials, keys }: &Trust, link: &Link, fle
 }
 
 async fn renew(Trust { credentials, keys }: &Trust, link: &Link) {
-    let announce = |renewal| async move { keys.ask(&Question::Renew(renewal)).await == Some(Ok(())) };
+    let announce = |renewal| async move { keys.query(&Question::Renew(renewal)).await == Some(Ok(())) };
     while credentials.own_key().is_some() {
         sleep(RENEWAL_OVERLAP).await;
-        if credentials.age().is_some_and(|age| RENEWAL_AGE <= age) {
+        if credentials.age().is_some_and(|age| age >= RENEWAL_AGE) {
             match credentials.renew(announce).await {
                 Ok(true) => {
                     info!(key = credentials.own_key().map(String::from), "renewed this host's key");
@@ -103,7 +109,7 @@ async fn renew(Trust { credentials, keys }: &Trust, link: &Link) {
                 Ok(false) => (),
                 Err(error) => warn!(error = %Chain(&error), "cannot renew this host's key"),
             }
-        } else if 1 < keys.book.find(|entry| entry.verified.owner.host() == Some(link.host())).len()
+        } else if keys.book.find(|entry| entry.verified.owner.host() == Some(link.host())).len() > 1
             && let Some(confirmation) = credentials.confirmation()
         {
             announce(confirmation).await;

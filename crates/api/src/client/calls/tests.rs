@@ -19,7 +19,7 @@ async fn agent_returning(push: Result<PushResponse, Status>) -> FakeAgent {
     FakeAgent::start(Script { push: Some(push), ..Script::default() }).await
 }
 
-async fn outcome(agents: [&FakeAgent; 2]) -> Result<PushResponse, ClientError> {
+async fn push_through(agents: [&FakeAgent; 2]) -> Result<PushResponse, ClientError> {
     Client::new(agents.map(|agent| agent.address().clone()).into()).push(push()).await
 }
 
@@ -27,12 +27,12 @@ async fn outcome(agents: [&FakeAgent; 2]) -> Result<PushResponse, ClientError> {
 async fn unknown_outcome_survives_later_refusal() {
     let lost = agent_returning(Err(refusal::answer_lost("a leader was given it"))).await;
     let refusing = agent_returning(Err(refusal::refused(&Refusal::NotNow("not now".into())))).await;
-    let error = outcome([&lost, &refusing]).await.unwrap_err();
+    let error = push_through([&lost, &refusing]).await.unwrap_err();
     assert!(matches!(error, ClientError::AnswerLost { can_retry: true, .. }), "{error:?}");
     assert_eq!(error.exit(), Exit::Unavailable, "exit code 5 would imply no change");
     assert_eq!((lost.script().pushed.len(), refusing.script().pushed.len()), (1, 1));
     // A refusal is final if no earlier response was lost.
-    let error = outcome([&refusing, &lost]).await.unwrap_err();
+    let error = push_through([&refusing, &lost]).await.unwrap_err();
     assert!(matches!(error, ClientError::Refused { .. }), "{error:?}");
 }
 
@@ -41,7 +41,7 @@ async fn unknown_outcome_is_resolved_by_later_success() {
     let lost = agent_returning(Err(refusal::answer_lost("a leader was given it"))).await;
     let pushed = PushResponse { rollout: 7, joined: true, ..Default::default() };
     let live = agent_returning(Ok(pushed.clone())).await;
-    assert_eq!(outcome([&lost, &live]).await, Ok(pushed));
+    assert_eq!(push_through([&lost, &live]).await, Ok(pushed));
 }
 
 #[tokio::test]
@@ -51,8 +51,8 @@ async fn agent_with_store_fault_is_skipped() {
     let faulty = agent_returning(Err(fault)).await;
     let pushed = PushResponse { rollout: 7, joined: false, ..Default::default() };
     let healthy = agent_returning(Ok(pushed.clone())).await;
-    assert_eq!(outcome([&faulty, &healthy]).await, Ok(pushed));
-    let error = outcome([&faulty, &faulty]).await.unwrap_err();
+    assert_eq!(push_through([&faulty, &healthy]).await, Ok(pushed));
+    let error = push_through([&faulty, &faulty]).await.unwrap_err();
     assert_eq!((error.exit(), error.next().as_deref()), (Exit::Unavailable, next));
     assert!(error.to_string().contains("read /srv/web: i/o"), "{error}");
 }

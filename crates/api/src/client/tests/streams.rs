@@ -41,32 +41,33 @@ async fn watch_fails_over_without_gaps_or_duplicates() {
         Some(RolloutId(7)),
         Some(Cursor::end_of(Revision(7))),
     );
-    let mut seen = Vec::new();
+    let mut revisions = Vec::new();
     let mut lost = Vec::new();
     while let Some(step) = watch.next().await.unwrap() {
         match step {
-            Step::Item(WatchItem::Event(event)) => seen.push(revision(&event)),
+            Step::Item(WatchItem::Event(event)) => revisions.push(revision(&event)),
             Step::Item(_) => (),
             Step::Lost(attempt) => lost.push(attempt),
             Step::Waiting(wait) => panic!("unexpected wait: {wait:?}"),
         }
     }
-    assert_eq!(seen, [8, 9, 10]);
+    assert_eq!(revisions, [8, 9, 10]);
     assert_eq!(lost.len(), 1);
     assert_eq!(lost[0].address, *first.address());
-    let request = second.script().watched[0].clone();
+    let request = second.script().watch_requests[0].clone();
     assert_eq!((request.rollout, request.after), (Some(7), Some(Cursor { revision: 9, index: 0 })));
 }
 
-/// Watches a rollout until it ends. `late` sends the result only after the watch has reported that it is waiting.
-async fn follow_to_the_end(client: &Client, late: Option<&FakeAgent>) {
+/// Watches a rollout until it ends. `late_agent`, if given, sends the result only after the watch has reported that it
+/// is waiting.
+async fn follow_to_the_end(client: &Client, late_agent: Option<&FakeAgent>) {
     let mut watch = client.watch(&"web".parse().unwrap(), Some(RolloutId(7)), None).without_timeout();
     loop {
-        match (watch.next().await.unwrap().unwrap(), late) {
+        match (watch.next().await.unwrap().unwrap(), late_agent) {
             (Step::Item(WatchItem::Ended(_)), _) => return,
-            (Step::Waiting(wait), Some(late)) => {
+            (Step::Waiting(wait), Some(late_agent)) => {
                 assert_eq!(wait.left, None);
-                late.script().watches.push_back(vec![ended()]);
+                late_agent.script().watches.push_back(vec![ended()]);
             }
             _ => (),
         }
@@ -91,14 +92,16 @@ async fn watch_waits_for_fleet_that_accepted_push() {
 #[tokio::test]
 async fn watch_waits_for_lagging_agent() {
     let agent =
-        FakeAgent::start(Script { no_watch: Some(refusal::behind("not yet")), ..Script::default() }).await;
+        FakeAgent::start(Script { watch_error: Some(refusal::lagging("not yet")), ..Script::default() })
+            .await;
     follow_to_the_end(&client(&[agent.address()]), Some(&agent)).await;
 }
 
 #[tokio::test]
 async fn lagging_agent_is_not_reported_as_no_quorum() {
     let agent =
-        FakeAgent::start(Script { no_watch: Some(refusal::behind("not yet")), ..Script::default() }).await;
+        FakeAgent::start(Script { watch_error: Some(refusal::lagging("not yet")), ..Script::default() })
+            .await;
     let mut watch = client(&[agent.address()]).watch(&"web".parse().unwrap(), Some(RolloutId(7)), None);
     let error = loop {
         match watch.next().await {
@@ -162,17 +165,17 @@ async fn watch_fails_over_to_agent_with_quorum() {
     let two = FakeAgent::start(Script { watches: [with_quorum].into(), ..Script::default() }).await;
     let mut watch =
         client(&[one.address(), two.address()]).watch(&"web".parse().unwrap(), Some(RolloutId(7)), None);
-    let mut seen = Vec::new();
-    let mut waited = Vec::new();
+    let mut revisions = Vec::new();
+    let mut waits = Vec::new();
     while let Some(step) = watch.next().await.unwrap() {
         match step {
-            Step::Item(WatchItem::Event(event)) => seen.push(revision(&event)),
+            Step::Item(WatchItem::Event(event)) => revisions.push(revision(&event)),
             Step::Item(_) | Step::Lost(_) => (),
-            Step::Waiting(wait) => waited.push(wait.reason),
+            Step::Waiting(wait) => waits.push(wait.reason),
         }
     }
-    assert_eq!(seen, [8, 9]);
-    assert_eq!(waited, ["no quorum: h2 is away"]);
+    assert_eq!(revisions, [8, 9]);
+    assert_eq!(waits, ["no quorum: h2 is away"]);
 }
 
 #[tokio::test]
@@ -185,10 +188,10 @@ async fn a_watch_ends_when_no_agent_finds_a_quorum() {
     let agent = FakeAgent::start(script).await;
     let mut watch = client(&[agent.address()]).watch(&"web".parse().unwrap(), Some(RolloutId(7)), None);
     let began = Instant::now();
-    let mut waited = Vec::new();
+    let mut waits = Vec::new();
     let error = loop {
         match watch.next().await {
-            Ok(Some(Step::Waiting(wait))) => waited.push(wait),
+            Ok(Some(Step::Waiting(wait))) => waits.push(wait),
             Ok(step) => assert!(step.is_some(), "the watch ended without an error"),
             Err(error) => break error,
         }
@@ -196,7 +199,7 @@ async fn a_watch_ends_when_no_agent_finds_a_quorum() {
     assert_eq!(error.exit(), Exit::Unavailable);
     assert!(error.to_string().contains("no quorum: h2 is away"), "{error}");
     assert!(began.elapsed() >= TIMEOUTS.quorum, "gave up after {:?}", began.elapsed());
-    assert!(waited.iter().all(|wait| wait.left.is_some()) && !waited.is_empty(), "{waited:?}");
+    assert!(waits.iter().all(|wait| wait.left.is_some()) && !waits.is_empty(), "{waits:?}");
 }
 
 #[tokio::test]
@@ -204,24 +207,24 @@ async fn watch_without_timeout_survives_lost_quorum() {
     let first = vec![send_event(8), send_status(true), StreamStep::KeepOpen];
     let last = vec![send_status(false), send_event(9), ended()];
     let agent = FakeAgent::start(Script { watches: [first].into(), ..Script::default() }).await;
-    let back = FakeAgent::start(Script::default()).await;
-    let addresses = [agent.address(), back.address()];
+    let recovering = FakeAgent::start(Script::default()).await;
+    let addresses = [agent.address(), recovering.address()];
     let mut watch =
         client(&addresses).watch(&"web".parse().unwrap(), Some(RolloutId(7)), None).without_timeout();
-    let mut seen = Vec::new();
+    let mut revisions = Vec::new();
     let mut last = Some(last);
     while let Some(step) = watch.next().await.unwrap() {
         match step {
-            Step::Item(WatchItem::Event(event)) => seen.push(revision(&event)),
+            Step::Item(WatchItem::Event(event)) => revisions.push(revision(&event)),
             Step::Waiting(wait) => {
                 assert_eq!(wait.left, None);
                 // Restore the quorum only after a watch with the normal timeout would have failed.
-                back.script().watches.extend(last.take_if(|_| wait.lasted > TIMEOUTS.quorum));
+                recovering.script().watches.extend(last.take_if(|_| wait.lasted > TIMEOUTS.quorum));
             }
             Step::Item(_) | Step::Lost(_) => (),
         }
     }
-    assert_eq!(seen, [8, 9]);
+    assert_eq!(revisions, [8, 9]);
 }
 
 #[tokio::test]
@@ -239,11 +242,11 @@ async fn long_idle_stream_retries_reconnecting() {
     .await;
     let client = client(&[first.address(), second.address(), third.address()]);
     let mut events = client.events(None, None, true);
-    let mut seen = Vec::new();
-    while seen.last() != Some(&9) {
+    let mut revisions = Vec::new();
+    while revisions.last() != Some(&9) {
         if let Step::Item(EventItem::Event(event)) = events.next().await.unwrap().unwrap() {
-            seen.push(revision(&event));
+            revisions.push(revision(&event));
         }
     }
-    assert_eq!(seen, [8, 9]);
+    assert_eq!(revisions, [8, 9]);
 }

@@ -12,9 +12,9 @@ use crate::args::{
 
 const PAGE: &str = "docs/reference/commands.md";
 /// An option that this many commands share is described only once.
-const COMMON: usize = 5;
+const COMMON_OPTION_THRESHOLD: usize = 5;
 
-/// Returns a command's runnable commands, each with its full name.
+/// Returns the commands under `command` that have no subcommands, each with its full name.
 fn leaves<'a>(command: &'a Command, path: &str) -> Vec<(String, &'a Command)> {
     if !command.has_subcommands() {
         return vec![(path.to_owned(), command)];
@@ -89,10 +89,12 @@ fn page() -> String {
             *uses.entry(cells(option)).or_default() += 1;
         }
     }
-    // An option with several meanings is common only in the most frequent one.
+    // If commands describe the same option differently, only its most frequent description counts as common.
     let is_common = |(option, count): &(&(String, String), &usize)| {
-        COMMON <= **count
-            && uses.iter().all(|(other, rival)| other == *option || other.0 != option.0 || rival < *count)
+        **count >= COMMON_OPTION_THRESHOLD
+            && uses
+                .iter()
+                .all(|(other, other_count)| other == *option || other.0 != option.0 || other_count < *count)
     };
     let common: Vec<_> = uses.iter().filter(is_common).map(|(option, _)| option.clone()).collect();
 
@@ -135,7 +137,8 @@ fn every_command_has_an_example_that_parses() {
 
 #[test]
 fn the_reference_is_current() {
-    let (file, page) = (root().join(PAGE), page());
+    let file = root().join(PAGE);
+    let page = page();
     if env::var_os("UPDATE_DOCS").is_some() {
         fs::write(&file, &page).expect("the page is written");
     }

@@ -4,8 +4,8 @@ use std::{collections::BTreeMap, fs};
 
 use model::{
     HostId, RolloutId,
-    fleet::{MissingSecrets, Obstacle, PhaseKind, Recovery, Restore, Task, WayBack},
-    planner::{GateWait, Hold, SystemWait, Why},
+    fleet::{MissingSecrets, Obstacle, PhaseKind, Recovery, Restore, RevertPath, Task},
+    planner::{GateWait, Hold, HoldReason, SystemWait},
     policy::AlarmAction,
 };
 
@@ -16,51 +16,59 @@ pub(super) fn holds() -> Vec<Hold> {
     let host: HostId = "h2".parse().expect("valid name");
     let release = || "RELEASE".parse().expect("valid name");
     let reason = || "REASON".to_owned();
-    let whys = vec![
-        Why::LeaderLearning,
-        Why::Staging { host: host.clone(), trouble: None },
-        Why::Staging { host: host.clone(), trouble: Some(reason()) },
-        Why::Unsigned { host: host.clone(), release: release(), signed: "1 of 2 people signed (ann)".into() },
-        Why::Secrets { host: host.clone(), missing: MissingSecrets::Fetching },
-        Why::Secrets { host: host.clone(), missing: MissingSecrets::Grant },
-        Why::Secrets { host: host.clone(), missing: MissingSecrets::Trouble(reason()) },
-        Why::Secrets { host: host.clone(), missing: MissingSecrets::Outdated },
-        Why::Migrating { host: host.clone() },
-        Why::MigrationUnknown { host: host.clone(), release: release() },
-        Why::MigrationFailed { host: host.clone(), release: release() },
-        Why::Changing { host: host.clone(), phase: PhaseKind::Granted },
-        Why::Changing { host: host.clone(), phase: PhaseKind::Draining },
-        Why::NoFreeSlot { limit: 1, holders: vec![(host.clone(), PhaseKind::Joining)], drained: vec![] },
-        Why::NoFreeSlot {
+    let reasons = vec![
+        HoldReason::LeaderLearning,
+        HoldReason::Staging { host: host.clone(), error: None },
+        HoldReason::Staging { host: host.clone(), error: Some(reason()) },
+        HoldReason::Unsigned {
+            host: host.clone(),
+            release: release(),
+            signed: "1 of 2 people signed (ann)".into(),
+        },
+        HoldReason::Secrets { host: host.clone(), missing: MissingSecrets::Fetching },
+        HoldReason::Secrets { host: host.clone(), missing: MissingSecrets::Grant },
+        HoldReason::Secrets { host: host.clone(), missing: MissingSecrets::FetchFailed(reason()) },
+        HoldReason::Secrets { host: host.clone(), missing: MissingSecrets::Outdated },
+        HoldReason::Migrating { host: host.clone() },
+        HoldReason::MigrationUnknown { host: host.clone(), release: release() },
+        HoldReason::MigrationFailed { host: host.clone(), release: release() },
+        HoldReason::Changing { host: host.clone(), phase: PhaseKind::Granted },
+        HoldReason::Changing { host: host.clone(), phase: PhaseKind::Draining },
+        HoldReason::NoFreeSlot {
+            limit: 1,
+            holders: vec![(host.clone(), PhaseKind::Joining)],
+            drained: vec![],
+        },
+        HoldReason::NoFreeSlot {
             limit: 1,
             holders: vec![(host.clone(), PhaseKind::Parked)],
             drained: vec![host.clone()],
         },
-        Why::BudgetSpent { out: vec![(host.clone(), reason())], limit: 1 },
-        Why::BudgetSpent {
+        HoldReason::BudgetSpent { out: vec![(host.clone(), reason())], limit: 1 },
+        HoldReason::BudgetSpent {
             out: vec![(host.clone(), reason()), ("h3".parse().expect("valid name"), reason())],
             limit: 1,
         },
-        Why::HostSilent { host: host.clone(), holds_slot: true },
-        Why::HostSilent { host: host.clone(), holds_slot: false },
-        Why::MigratorSilent { host: host.clone() },
-        Why::HostStuck { host: host.clone(), reason: reason() },
-        Why::HostFailed { host: host.clone(), reason: reason() },
-        Why::Retiring { host: host.clone(), release: release() },
-        Why::RetryLater { host: host.clone(), reason: reason() },
-        Why::WaveSoak { wave: 1 },
-        Why::Paused { by: "ann".into() },
-        Why::Halted { reason: reason(), quarantined: None, may_retry: false },
-        Why::Halted { reason: reason(), quarantined: Some(release()), may_retry: false },
-        Why::Halted { reason: reason(), quarantined: Some(release()), may_retry: true },
-        Why::Queued { behind: RolloutId(3) },
-        Why::ConfigurationDiffers {
+        HoldReason::HostSilent { host: host.clone(), holds_slot: true },
+        HoldReason::HostSilent { host: host.clone(), holds_slot: false },
+        HoldReason::MigratorSilent { host: host.clone() },
+        HoldReason::HostStuck { host: host.clone(), reason: reason() },
+        HoldReason::HostFailed { host: host.clone(), reason: reason() },
+        HoldReason::Retiring { host: host.clone(), release: release() },
+        HoldReason::RetryLater { host: host.clone(), reason: reason() },
+        HoldReason::WaveSoak { wave: 1 },
+        HoldReason::Paused { by: "ann".into() },
+        HoldReason::Halted { reason: reason(), quarantined: None, may_retry: false },
+        HoldReason::Halted { reason: reason(), quarantined: Some(release()), may_retry: false },
+        HoldReason::Halted { reason: reason(), quarantined: Some(release()), may_retry: true },
+        HoldReason::Queued { behind: RolloutId(3) },
+        HoldReason::ConfigurationDiffers {
             key: "port".into(),
             values: vec![("h1".parse().expect("valid name"), "8080".into()), (host, "8081".into())],
         },
-        Why::NoHosts,
+        HoldReason::NoHosts,
     ];
-    let of = |why: Why| {
+    let holds_for = |why: HoldReason| {
         let hold = |rollout: Option<RolloutId>| {
             let service = "web".parse().expect("valid name");
             let abortable = rollout.is_some();
@@ -75,10 +83,16 @@ pub(super) fn holds() -> Vec<Hold> {
         };
         [hold(Some(RolloutId(7))), hold(None)]
     };
-    whys.into_iter().chain(database_holds()).chain(system_holds()).chain(gate_holds()).flat_map(of).collect()
+    reasons
+        .into_iter()
+        .chain(database_holds())
+        .chain(system_holds())
+        .chain(gate_holds())
+        .flat_map(holds_for)
+        .collect()
 }
 
-fn gate_holds() -> [Why; 9] {
+fn gate_holds() -> [HoldReason; 9] {
     let alarm = || "errors".to_owned();
     [
         GateWait::Frozen { by: "ann".into(), reason: "REASON".into() },
@@ -94,10 +108,10 @@ fn gate_holds() -> [Why; 9] {
         GateWait::Unknown { alarm: alarm(), reason: "REASON".into(), is_lasting: true },
         GateWait::Watching { alarm: alarm() },
     ]
-    .map(|wait| Why::Gate { wait })
+    .map(|wait| HoldReason::Gate { wait })
 }
 
-fn system_holds() -> [Why; 6] {
+fn system_holds() -> [HoldReason; 6] {
     let host = || "h2".parse().expect("valid name");
     let service = || "web".parse().expect("valid name");
     [
@@ -108,23 +122,23 @@ fn system_holds() -> [Why; 6] {
         SystemWait::SystemFirst(host()),
         SystemWait::Away(host()),
     ]
-    .map(|wait| Why::System { wait })
+    .map(|wait| HoldReason::System { wait })
 }
 
-fn database_holds() -> Vec<Why> {
+fn database_holds() -> Vec<HoldReason> {
     let host = || "h2".parse().expect("valid name");
     let service = || "web".parse().expect("valid name");
     let release = || "RELEASE".parse().expect("valid name");
     let restore = || Recovery {
         services: vec![service()],
-        way_back: Some(WayBack::Restore(Restore::default())),
+        revert_path: Some(RevertPath::Restore(Restore::default())),
         ..Recovery::default()
     };
     let job = || "cleanup".parse().expect("valid name");
-    let blocked = |obstacle| Why::Blocked { obstacle };
+    let blocked = |obstacle| HoldReason::Blocked { obstacle };
     vec![
         blocked(Obstacle::OldRelease { host: host(), service: service(), release: release() }),
-        Why::Misfit {
+        HoldReason::SchemaMismatch {
             obstacle: Obstacle::BelowFloor { release: release(), generation: 6, floor: 7 },
             recovery: restore().into(),
         },
@@ -135,55 +149,55 @@ fn database_holds() -> Vec<Why> {
         blocked(Obstacle::JobRunning { service: service(), job: job(), host: host(), run: "RUN".into() }),
         blocked(Obstacle::JobHostSilent { service: service(), job: job(), host: host() }),
         blocked(Obstacle::JobsUnreported { service: service(), host: host() }),
-        Why::RunningTask { host: host(), task: Task::BackupForMigrate },
-        Why::RunningTask { host: host(), task: Task::Contract },
-        Why::ContractFailed { release: release(), reason: "failed: REASON".into() },
-        Why::NoWayBack {
+        HoldReason::RunningTask { host: host(), task: Task::BackupForMigrate },
+        HoldReason::RunningTask { host: host(), task: Task::Contract },
+        HoldReason::ContractFailed { release: release(), reason: "failed: REASON".into() },
+        HoldReason::NoRevertPath {
             reason: "REASON".into(),
             recovery: Recovery { retry: Some(release()), may_resume: true, may_abort: true, ..restore() }
                 .into(),
         },
-        Why::Misfit {
+        HoldReason::SchemaMismatch {
             obstacle: Obstacle::Restored { release: release() },
-            recovery: Recovery { way_back: Some(WayBack::RollBack(release())), ..restore() }.into(),
+            recovery: Recovery { revert_path: Some(RevertPath::RollBack(release())), ..restore() }.into(),
         },
-        Why::Stopped { by: "ann".into() },
+        HoldReason::Stopped { by: "ann".into() },
     ]
 }
 
 /// Fails to compile when a hold is added. Add an example above and a section in the guide, then list it here.
-fn has_an_example(why: &Why) -> bool {
+fn has_an_example(why: &HoldReason) -> bool {
     match why {
-        Why::LeaderLearning
-        | Why::Staging { .. }
-        | Why::Unsigned { .. }
-        | Why::Secrets { .. }
-        | Why::Migrating { .. }
-        | Why::MigrationUnknown { .. }
-        | Why::MigrationFailed { .. }
-        | Why::Changing { .. }
-        | Why::NoFreeSlot { .. }
-        | Why::BudgetSpent { .. }
-        | Why::HostSilent { .. }
-        | Why::MigratorSilent { .. }
-        | Why::HostStuck { .. }
-        | Why::HostFailed { .. }
-        | Why::Retiring { .. }
-        | Why::RetryLater { .. }
-        | Why::WaveSoak { .. }
-        | Why::Paused { .. }
-        | Why::Halted { .. }
-        | Why::Queued { .. }
-        | Why::ConfigurationDiffers { .. }
-        | Why::Blocked { .. }
-        | Why::RunningTask { .. }
-        | Why::ContractFailed { .. }
-        | Why::NoWayBack { .. }
-        | Why::Misfit { .. }
-        | Why::Stopped { .. }
-        | Why::System { .. }
-        | Why::Gate { .. }
-        | Why::NoHosts => true,
+        HoldReason::LeaderLearning
+        | HoldReason::Staging { .. }
+        | HoldReason::Unsigned { .. }
+        | HoldReason::Secrets { .. }
+        | HoldReason::Migrating { .. }
+        | HoldReason::MigrationUnknown { .. }
+        | HoldReason::MigrationFailed { .. }
+        | HoldReason::Changing { .. }
+        | HoldReason::NoFreeSlot { .. }
+        | HoldReason::BudgetSpent { .. }
+        | HoldReason::HostSilent { .. }
+        | HoldReason::MigratorSilent { .. }
+        | HoldReason::HostStuck { .. }
+        | HoldReason::HostFailed { .. }
+        | HoldReason::Retiring { .. }
+        | HoldReason::RetryLater { .. }
+        | HoldReason::WaveSoak { .. }
+        | HoldReason::Paused { .. }
+        | HoldReason::Halted { .. }
+        | HoldReason::Queued { .. }
+        | HoldReason::ConfigurationDiffers { .. }
+        | HoldReason::Blocked { .. }
+        | HoldReason::RunningTask { .. }
+        | HoldReason::ContractFailed { .. }
+        | HoldReason::NoRevertPath { .. }
+        | HoldReason::SchemaMismatch { .. }
+        | HoldReason::Stopped { .. }
+        | HoldReason::System { .. }
+        | HoldReason::Gate { .. }
+        | HoldReason::NoHosts => true,
     }
 }
 
@@ -201,18 +215,19 @@ fn section(page: &str, name: &str) -> String {
 #[test]
 fn guide_sections_match_hold_messages() {
     let page = page();
-    let mut said: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    let mut messages: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for hold in holds().iter().filter(|hold| has_an_example(&hold.why)) {
-        let texts = said.entry(hold.why.name()).or_default();
+        let texts = messages.entry(hold.why.name()).or_default();
         let text = format!("`{}`", hold.why);
         if !texts.contains(&text) {
             texts.push(text);
         }
     }
     let line = |texts: &[String]| format!("**Says:** {}", texts.join(", or "));
-    let is_documented =
-        |name: &str, texts: &[String]| section(&page, name).lines().any(|said| said == line(texts));
-    let differs = said.iter().filter(|(name, texts)| !is_documented(name, texts));
+    let is_documented = |name: &str, texts: &[String]| {
+        section(&page, name).lines().any(|documented| documented == line(texts))
+    };
+    let differs = messages.iter().filter(|(name, texts)| !is_documented(name, texts));
     let differs: Vec<String> =
         differs.map(|(name, texts)| format!("{name} should have: {}", line(texts))).collect();
     assert!(differs.is_empty(), "{}", differs.join("\n"));
@@ -224,8 +239,9 @@ fn guide_sections_include_suggested_commands() {
     for hold in holds() {
         let name = hold.why.name();
         let section = section(&page, name).split_whitespace().collect::<Vec<_>>().join(" ");
-        for command in
-            quoted(&api::advised(&hold.ends_when())).iter().filter(|said| said.starts_with(PROGRAM))
+        for command in quoted(&api::render_advice(&hold.ends_when()))
+            .iter()
+            .filter(|snippet| snippet.starts_with(PROGRAM))
         {
             let verb: Vec<&str> = command.split(' ').take_while(|word| is_command_word(word)).collect();
             // The CLI rewrites this alias when it prints advice.

@@ -31,18 +31,18 @@ fn literals(source: &str) -> Vec<String> {
     let mut found = Vec::new();
     let mut rest = source;
     while let Some(at) = rest.find(['"', '/', '\'']) {
-        let here = &rest[at..];
-        rest = if here.starts_with("//") {
-            here.split_once('\n').map_or("", |(_, next)| next)
-        } else if here.starts_with("'\"'") || here.starts_with("'/'") {
-            &here[3..]
-        } else if let Some(text) = here.strip_prefix('"') {
+        let token = &rest[at..];
+        rest = if token.starts_with("//") {
+            token.split_once('\n').map_or("", |(_, next)| next)
+        } else if token.starts_with("'\"'") || token.starts_with("'/'") {
+            &token[3..]
+        } else if let Some(text) = token.strip_prefix('"') {
             let raw = rest[..at].ends_with('#');
             let end = if raw { text.find("\"#") } else { closing_quote(text) }.unwrap_or(text.len());
             found.push(text[..end].to_owned());
             text.get(end + 1..).unwrap_or_default()
         } else {
-            &here[1..]
+            &token[1..]
         };
     }
     found
@@ -62,8 +62,8 @@ fn closing_quote(text: &str) -> Option<usize> {
 fn calls() -> Vec<String> {
     let proto = fs::read_to_string(root().join("proto/deployinator/v1/deployinator.proto")).expect("the API");
     let names = proto.lines().filter_map(|line| Some(line.trim().strip_prefix("rpc ")?.split_once('(')?.0));
-    let joined = |name: &&str| name.chars().filter(char::is_ascii_uppercase).count() > 1;
-    names.filter(joined).map(str::to_owned).collect()
+    let is_multi_word = |name: &&str| name.chars().filter(char::is_ascii_uppercase).count() > 1;
+    names.filter(is_multi_word).map(str::to_owned).collect()
 }
 
 fn internal_terms(text: &str, calls: &[String]) -> Vec<String> {
@@ -110,7 +110,7 @@ fn user_facing_text_has_no_internal_terms() {
 
 /// Advice must be usable on a machine that has no checkout of the repository.
 #[test]
-fn the_command_line_names_no_page_of_the_repository() {
+fn messages_do_not_refer_to_docs_paths() {
     let mut sources = Vec::new();
     for name in ["api", "cli", "config", "model", "provision"] {
         files(&root().join("crates").join(name).join("src"), "rs", &mut sources);

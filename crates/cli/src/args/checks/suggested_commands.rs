@@ -64,7 +64,7 @@ fn expand_strings(source: &str) -> String {
     for c in out.chars() {
         match c {
             '{' => depth += 1,
-            '}' if 0 < depth => {
+            '}' if depth > 0 => {
                 depth -= 1;
                 if depth == 0 {
                     expanded.push_str("r1");
@@ -84,7 +84,8 @@ fn expand_strings(source: &str) -> String {
 /// Returns the commands in a page's fenced code blocks.
 fn fenced_commands(page: &str) -> Vec<String> {
     let page = page.replace("\\\n", " ");
-    let (mut inside, mut found) = (false, Vec::new());
+    let mut inside = false;
+    let mut found = Vec::new();
     for line in page.lines() {
         if line.trim_start().starts_with("```") {
             inside = !inside;
@@ -99,10 +100,12 @@ fn fenced_commands(page: &str) -> Vec<String> {
 }
 
 /// Splits a command into unquoted words. For alternatives such as `a|b`, keeps the first.
-fn words(command: &str) -> Vec<String> {
+fn split_args(command: &str) -> Vec<String> {
     let ends = [" #", "; ", " | ", " > ", " && "].iter().filter_map(|end| command.find(end)).min();
     let command = &command[..ends.unwrap_or(command.len())];
-    let (mut words, mut word, mut quote) = (Vec::new(), String::new(), None);
+    let mut words = Vec::new();
+    let mut word = String::new();
+    let mut quote = None;
     for c in command.chars().chain([' ']) {
         match (c, quote) {
             ('"' | '\'', None) => quote = Some(c),
@@ -112,17 +115,17 @@ fn words(command: &str) -> Vec<String> {
             (c, _) => word.push(c),
         }
     }
-    let one = |word: String| match word.as_str() {
+    let fill_placeholder = |word: String| match word.as_str() {
         "N" | "GENERATION" | "$id" => "1".to_owned(),
         "SHELL" => "bash".to_owned(),
         word => word.split('|').next().unwrap_or_default().to_owned(),
     };
-    words.into_iter().map(one).map(|word| word.trim_matches(['[', ']']).to_owned()).collect()
+    words.into_iter().map(fill_placeholder).map(|word| word.trim_matches(['[', ']']).to_owned()).collect()
 }
 
 /// Returns the parser's error, if it rejects the command.
 pub(super) fn parse_error(command: &str) -> Option<String> {
-    let mut words = words(command);
+    let mut words = split_args(command);
     // The parser checks these values, so their placeholders need an example.
     let key = "04".repeat(if command.contains(" ban ") { 32 } else { 65 });
     for (option, example) in
@@ -149,7 +152,7 @@ fn parse_errors(commands: impl IntoIterator<Item = String>) -> Vec<String> {
 #[test]
 fn hold_remedies_are_valid_commands() {
     for hold in holds() {
-        let advice = api::advised(&hold.ends_when());
+        let advice = api::render_advice(&hold.ends_when());
         assert_eq!(parse_errors(quoted(&advice)), Vec::<String>::new(), "{}: {advice}", hold.why.name());
     }
 }
@@ -158,8 +161,8 @@ fn hold_remedies_are_valid_commands() {
 fn commands_in_messages_exist() {
     for path in sources() {
         let source = fs::read_to_string(&path).expect("a source");
-        let named = quoted(&expand_strings(&source));
-        assert_eq!(parse_errors(named), Vec::<String>::new(), "{}", path.display());
+        let commands = quoted(&expand_strings(&source));
+        assert_eq!(parse_errors(commands), Vec::<String>::new(), "{}", path.display());
     }
 }
 
@@ -171,7 +174,7 @@ fn suggested_commands_are_complete() {
     for path in sources() {
         let source = expand_strings(&fs::read_to_string(&path).expect("a source"));
         let code = source.lines().filter(|line| !line.trim_start().starts_with("//"));
-        // By itself, `people` is the table of the configuration.
+        // A bare `people` refers to the configuration table, not to the command.
         for snippet in code.flat_map(quoted).filter(|snippet| snippet != "people") {
             let first = snippet.split(' ').next().unwrap_or_default();
             assert!(!verbs.contains(&first), "{}: `{snippet}`", path.display());
@@ -181,12 +184,12 @@ fn suggested_commands_are_complete() {
 
 #[test]
 fn commands_in_docs_exist() {
-    let mut named = 0;
+    let mut command_count = 0;
     for path in pages() {
         let page = fs::read_to_string(&path).expect("a page");
         let commands: Vec<String> = quoted(&page).into_iter().chain(fenced_commands(&page)).collect();
-        named += commands.iter().filter(|command| command.starts_with(PROGRAM)).count();
+        command_count += commands.iter().filter(|command| command.starts_with(PROGRAM)).count();
         assert_eq!(parse_errors(commands), Vec::<String>::new(), "{}", path.display());
     }
-    assert!(20 < named, "only {named} commands were found in the pages");
+    assert!(command_count > 20, "only {command_count} commands were found in the pages");
 }

@@ -1,6 +1,6 @@
 //! Examples for `--help`, the man pages and the command reference.
 
-/// Each begins with the name of its command, which is how it is found.
+/// One example a line. They are looked up by the command name at their start.
 const EXAMPLES: &str = r#"setup root@h1 root@h2 root@h3 --service web --port 8080 --probe /healthz
 setup root@h4 --only --service worker
 setup --service web --domain shop.example.com --install
@@ -114,7 +114,7 @@ ban lift --person bob
 completions bash > ~/.local/share/bash-completion/completions/deployinator
 man --dir ~/.local/share/man/man1"#;
 
-/// A command with subcommands shows only its first few.
+/// The maximum number of examples per command. It matters for a command with subcommands, which matches all of theirs.
 const MAX_EXAMPLES: usize = 3;
 
 /// Returns the examples of a command such as `hosts drain`, without the program's name.

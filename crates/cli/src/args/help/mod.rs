@@ -85,7 +85,8 @@ fn with_hint(command: Command) -> Command {
 }
 
 fn overview_template(root: &Command, version: &'static str) -> StyledStr {
-    let (header, literal) = (root.get_styles().get_header(), root.get_styles().get_literal());
+    let header = root.get_styles().get_header();
+    let literal = root.get_styles().get_literal();
     let mut text = StyledStr::from("{about}\n\n{usage-heading} deployinator [OPTIONS] <COMMAND>\n");
     for (heading, names) in GROUPS {
         let _ = writeln!(text, "\n{header}{heading}:{header:#}");

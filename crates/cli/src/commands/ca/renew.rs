@@ -21,23 +21,25 @@ use crate::{
     render::Done,
 };
 
-/// An agent looks for a new certificate every 10 s.
+/// How long to wait for an agent to load its new certificate. It checks the files every 10 s.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(60);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) async fn run(context: &mut Context, args: &Renew) -> Result<u8, Failure> {
-    let otherwise =
+    let fallback_hint =
         "otherwise renew each certificate with `deployinator ca host HOST` or `deployinator ca person NAME`";
-    let session = session::existing(context, &args.ssh, otherwise).await?;
-    // The new CA would sign the keys that it is meant to lock out.
+    let session = session::existing(context, &args.ssh, fallback_hint).await?;
+    // During an unfinished `ca replace`, the new CA would sign the old keys that the replacement is meant to lock out.
     if session.local.record.pending_ca.is_some() {
         let next = "finish it first: `deployinator ca replace`";
         return Err(Failure::new(Exit::Rejected, "the replacement of the CA is unfinished", Some(next)));
     }
     let authority = session.local.authority().map_err(unchanged)?;
     let hosts = session.select(&args.filter.hosts).map_err(unchanged)?;
-    // A user whose own certificate has expired could not even remove a dead host.
-    let (own_name, mut people) = (session.local.own_name(), certificates::people(&session.local));
+    // With `--host`, skip other people but still renew the caller's own certificate. Once that has expired, the caller
+    // could not even remove a dead host.
+    let own_name = session.local.own_name();
+    let mut people = certificates::people(&session.local);
     people.retain(|(name, _)| args.filter.hosts.is_empty() || own_name.as_deref() == Some(name.as_str()));
     let names = join(hosts.iter().map(Host::name));
     if args.ssh.dry_run {
@@ -114,8 +116,9 @@ async fn confirm(session: &Session, host: &Host, key: KeyId) -> Result<Option<St
     }
     let recorded = session.local.record.hosts.iter().find(|it| it.name == name);
     let address = recorded.map(|it| it.agent.clone()).unwrap_or_default();
-    let goal = ("the new certificate is not in use", "read `journalctl -t deployinatord` on that host");
-    let confirmed = cluster::poll(session, goal, LOAD_TIMEOUT, async |_| {
+    let timeout_message =
+        ("the new certificate is not in use", "read `journalctl -t deployinatord` on that host");
+    let confirmed = cluster::poll(session, timeout_message, LOAD_TIMEOUT, async |_| {
         match timeout(CONNECT_TIMEOUT, tls::certified_key_at(&address)).await {
             Ok(Ok(presented)) if presented == Some(key) => Ok(None),
             Ok(Ok(_)) => Err(format!("{name} still presents its old key")),

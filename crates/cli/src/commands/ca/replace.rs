@@ -34,8 +34,8 @@ pub(super) async fn run(context: &mut Context, args: &ReplaceCa) -> Result<u8, F
     }
     Override {
         action,
-        now: Vec::new(),
-        assumes: "the fleet's other people and CI jobs can wait for new certificates".into(),
+        current_state: Vec::new(),
+        assumption: "the fleet's other people and CI jobs can wait for new certificates".into(),
         risk: effect(&plan),
     }
     .confirm(args.yes)?;

@@ -30,27 +30,27 @@ pub(super) async fn backup(context: &mut Context, args: Backup) -> Result<u8, Fa
         let text = "back up the cluster: refusing to write the backup to a terminal";
         return Err(Failure::new(Exit::Usage, text, Some("add --to FILE, or redirect standard output")));
     }
-    let (about, file) = context.client.backup().await?;
+    let (metadata, file) = context.client.backup().await?;
     if String::from_utf8_lossy(&file).contains("?redacted") {
         render::warn(
             "the backup omits the tokens in release addresses: after a recovery, new hosts need \
              store.headers to fetch those releases",
         );
     }
-    let exit = stale_exit_code(about.stale);
+    let exit = stale_exit_code(metadata.stale);
     match to {
         Some(path) => {
             write(&path, &file).map_err(|error| {
                 Failure::new(Exit::Usage, format!("write the backup {}: {error}", path.display()), None)
             })?;
-            context.printer.backup(&BackupResult { about, path });
+            context.printer.backup(&BackupResult { metadata, path });
         }
         None => {
             // A broken pipe is an error here, because the reader has a truncated backup.
             io::stdout().lock().write_all(&file).map_err(|error| {
                 Failure::new(Exit::Usage, format!("write the backup to standard output: {error}"), None)
             })?;
-            eprintln!("{}", render::format_for_stderr(&render::describe_backup(&about)));
+            eprintln!("{}", render::format_for_stderr(&render::describe_backup(&metadata)));
         }
     }
     Ok(exit)
@@ -73,26 +73,26 @@ pub(super) async fn recover(context: &mut Context, args: Recover) -> Result<u8, 
     };
     let preview = context.client.recover(request(true), backup.as_deref()).await?;
     if dry_run {
-        context.printer.recovery(&RecoveryResult { recovery: preview, answers: false });
+        context.printer.recovery(&RecoveryResult { recovery: preview, responding: false });
         return Ok(0);
     }
     let names: Vec<&str> = lost.iter().map(HostId::as_str).collect();
     let names = names.join(", ");
     Override {
         action: format!("rebuild cluster {} without {names}", preview.lost_cluster),
-        now: render::describe_data_loss(&preview),
-        assumes: format!("you cannot bring back {names}"),
+        current_state: render::describe_data_loss(&preview),
+        assumption: format!("you cannot bring back {names}"),
         risk: risk(&preview, &names),
     }
     .confirm(confirmation.yes)?;
     let recovery = context.client.recover(request(false), backup.as_deref()).await?;
-    let answers = wait_until_ready(context, &recovery).await;
-    context.printer.recovery(&RecoveryResult { recovery, answers });
+    let is_ready = wait_until_ready(context, &recovery).await;
+    context.printer.recovery(&RecoveryResult { recovery, responding: is_ready });
     Ok(0)
 }
 
 fn risk(preview: &ClusterRecoverResponse, names: &str) -> String {
-    let own = if !preview.replaces.is_empty() {
+    let data_loss = if !preview.replaces.is_empty() {
         "changes since the backup are lost, except for adopted releases and secrets, and a migration may run twice"
     } else if preview.taken_at_ms.is_some() {
         "hosts that run a release newer than the backup are rolled back, changes since the backup may be \
@@ -101,7 +101,7 @@ fn risk(preview: &ClusterRecoverResponse, names: &str) -> String {
         "the latest acknowledged changes may be lost, and a migration may run twice"
     };
     format!(
-        "{own}. If a majority of the old cluster is still running, it acts on its own until it reaches \
+        "{data_loss}. If a majority of the old cluster is still running, it acts on its own until it reaches \
          the new one, then discards its changes: power off {names} first, or stop the agents there"
     )
 }
@@ -145,7 +145,7 @@ mod tests {
         write(&path, b"two").unwrap();
         assert_eq!(fs::read(&path).unwrap(), b"two");
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
-        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "nothing else is left");
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "no temporary file should remain");
         assert!(write(&dir.path().join("none/fleet.backup"), b"x").is_err());
     }
 }

@@ -37,7 +37,8 @@ pub(super) fn run(
     };
     let mut record: Record =
         serde_json::from_str(&read(RECORD_FILE)?).map_err(failed("read", &copy.join(RECORD_FILE)))?;
-    let (ca, folder) = (read("ca/ca.crt")?, fleets.setup_folder(name));
+    let ca = read("ca/ca.crt")?;
+    let folder = fleets.setup_folder(name);
     let extra_agents = args::agents_from_option::<api::Address>(&common.agents).map_err(invalid_agents)?;
     let has_joined = fleets.replaceable(name, &ca, "give that name in place of FLEET")?.is_some();
     if fs::read_to_string(folder.join("ca/ca.crt")).is_ok_and(|own| !ca.contains(own.trim())) {
@@ -66,7 +67,7 @@ pub(super) fn run(
     if !local.is_default()? {
         set_fleet_options(format!("--fleet {name}"));
     }
-    // A saved fleet from an invitation may lack hosts that were added since.
+    // Replace the host list with the copy's: a fleet that was saved from an invitation may lack hosts added since.
     local.record.hosts.clear();
     local.record.ssh_config = record.ssh_config;
     let logins = join(record.hosts.iter().map(|host| &host.ssh));
@@ -87,7 +88,8 @@ pub(super) fn run(
         .next("check your access to all hosts: `deployinator setup --dry-run`"))
 }
 
-/// Replaces the folder's content by the copy's. This machine's SSH settings and its people's keys stay.
+/// Replaces the contents of `folder` with those of `copy`. Keeps this machine's SSH settings, and the folders of people
+/// whose private keys are stored here.
 fn update_folder(copy: &Path, folder: &Path, record: &mut Record) -> io::Result<()> {
     let own =
         fs::read(folder.join(RECORD_FILE)).ok().and_then(|text| serde_json::from_slice::<Record>(&text).ok());
@@ -115,7 +117,8 @@ fn copy_folder(from: &Path, to: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(to)?;
     for entry in fs::read_dir(from)? {
         let entry = entry?;
-        let (source, target) = (entry.path(), to.join(entry.file_name()));
+        let source = entry.path();
+        let target = to.join(entry.file_name());
         if entry.file_type()?.is_dir() {
             copy_folder(&source, &target)?;
         } else if entry.file_name() != "lock" {

@@ -42,8 +42,8 @@ const AGENT_KEYS: [&str; 12] = [
 pub(super) async fn run(context: &mut Context, args: &Configure) -> Result<u8, Failure> {
     let name = file_name(args)?;
     let text = (!args.remove).then(|| read(args)).transpose()?;
-    let otherwise = "otherwise change the file with the tool that installed the hosts";
-    let mut session = session::existing(context, &args.ssh, otherwise).await?;
+    let fallback_hint = "otherwise change the file with the tool that installed the hosts";
+    let mut session = session::existing(context, &args.ssh, fallback_hint).await?;
     let edits = plan(&session, args, (&name, text.as_deref())).await.map_err(unchanged)?;
     let mut done =
         Done::plain(if args.ssh.dry_run { "hosts configure --dry-run" } else { "hosts configure" });
@@ -60,8 +60,8 @@ pub(super) async fn run(context: &mut Context, args: &Configure) -> Result<u8, F
         true => provision::setup::update(&mut session, &operator_name(None)).await?,
         false => Vec::new(),
     };
-    let (hosts, state) =
-        (join(edits.iter().map(|it| it.host.name())), if args.remove { "is not on" } else { "is on" });
+    let hosts = join(edits.iter().map(|it| it.host.name()));
+    let state = if args.remove { "is not on" } else { "is on" };
     done = done.line(format!("{name} {state} {hosts}"));
     let when = if closed_ports.is_empty() { "now" } else { "once those ports are open" };
     done.details.extend(closed_ports);
@@ -101,7 +101,7 @@ fn read(args: &Configure) -> Result<String, Failure> {
         Failure::new(Exit::Usage, format!("read {}: {cause}", args.file.display()), Some("name a TOML file"))
     };
     let text = input::text(&args.file).map_err(failed)?;
-    if config::FILE_LIMIT_BYTES < text.len() as u64 {
+    if text.len() as u64 > config::FILE_LIMIT_BYTES {
         Err(failed("it is larger than 1 MiB".to_owned()))
     } else {
         Ok(text)
@@ -135,12 +135,13 @@ async fn plan(
             "{name} is a file of setup, and this replaces all of it. To change single keys, choose another name"
         ));
     }
-    let (own_name, status) = (session.local.own_name(), session.client.status(None).await.ok());
+    let own_name = session.local.own_name();
+    let status = session.client.status(None).await.ok();
     let edits = collect_all(hosts.into_iter().map(|host| {
         let mut after = host.facts.files.clone();
         after.0.remove(name);
         after.0.extend(text.map(|text| (name.to_owned(), text.to_owned())));
-        // Without the service's own file, its balancer would be all that is left of it.
+        // Drop a service's HTTPS file if no other file declares the service. Otherwise only its balancer would remain.
         for service in after.services() {
             let mut without = after.clone();
             without.0.remove(&config::https_file(&service));
@@ -167,9 +168,11 @@ async fn plan(
     Ok(edits)
 }
 
-/// Refuses a file that would start a service on a further host, or leave one running unmanaged.
+/// Refuses a change that would add a service to this host, or remove the configuration of a service that still runs.
 fn check_services(host: &Host, after: &ConfigFiles, status: Option<&StatusResponse>) -> Result<(), Failure> {
-    let (name, before, after) = (host.name(), host.facts.files.services(), after.services());
+    let name = host.name();
+    let before = host.facts.files.services();
+    let after = after.services();
     if let Some(added) = after.difference(&before).next() {
         let next = format!(
             "limit the file to that service's hosts with `--service {added}`; or first add the service: `deployinator setup HOST --service {added}`"
@@ -194,7 +197,7 @@ fn check_services(host: &Host, after: &ConfigFiles, status: Option<&StatusRespon
     }
 }
 
-/// Warns before the hosts change, because Caddy must then follow them.
+/// Warns of a Caddy reload before any host changes, because the reload cannot be avoided afterwards.
 fn confirm_reload(
     session: &Session,
     edits: &[Edit],
@@ -204,20 +207,22 @@ fn confirm_reload(
     let has_site = |service: &str| {
         edits.iter().any(|it| it.host.facts.files.0.contains_key(&config::https_file(service)))
     };
-    let of_sites =
+    let site_changes =
         changed.iter().filter(|(service, key)| SITE_KEYS.contains(&key.as_str()) && has_site(service));
-    let services: Vec<&str> = of_sites.map(|(service, _)| service.as_str()).collect();
+    let services: Vec<&str> = site_changes.map(|(service, _)| service.as_str()).collect();
     if services.is_empty() {
         return Ok(());
     }
-    // A front host need not be among the selected ones. The update of the sites reports one that is unreachable.
+    // Inspect all hosts, because those that run Caddy need not be among the selected ones. An unreachable host is
+    // skipped here, and reported later when the sites are updated.
     let mut fronts: Vec<_> =
         session.current_hosts().iter().filter_map(|it| session.inspect(&it.ssh, None).ok()).collect();
     fronts.retain(|host| host.facts.caddy.sites().any(|site| services.contains(&site.service.as_str())));
     provision::caddy::reload::confirm(session, &fronts, !args.ssh.dry_run)
 }
 
-/// Whether Caddy may need an update. That includes a change that an interrupted run has already made on the hosts.
+/// Whether Caddy's configuration may need an update. A site key in the file counts even if the hosts already have it,
+/// because an earlier run may have been interrupted before it updated Caddy.
 fn affects_site(edits: &[Edit], name: &str, changed: &BTreeSet<(String, String)>, args: &Configure) -> bool {
     edits.iter().any(|Edit { host, after, .. }| {
         let files = &host.facts.files;
@@ -226,14 +231,14 @@ fn affects_site(edits: &[Edit], name: &str, changed: &BTreeSet<(String, String)>
         with_site.any(|service| {
             let is_set = |key: &&str| after.only(name).value(&["service", &service, key]).is_some();
             let is_changed = |key: &&str| changed.contains(&(service.clone(), (*key).to_owned()));
-            // The keys of a file that is already gone are unknown.
+            // An interrupted run may have removed the file already, so assume that it had site keys.
             (args.remove && args.filter.hosts.is_empty())
                 || SITE_KEYS.iter().any(|key| is_set(key) || is_changed(key))
         })
     })
 }
 
-/// The changed keys of services, each by its first part.
+/// The changed settings, as pairs of a service and the first segment of the key.
 fn changed_service_keys(edits: &[Edit]) -> BTreeSet<(String, String)> {
     let mut changed = BTreeSet::new();
     for Edit { host, after, .. } in edits {

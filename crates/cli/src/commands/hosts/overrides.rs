@@ -6,7 +6,7 @@ use api::{
 };
 use model::{HostId, ServiceName};
 
-use super::{declared, for_each_service, join_names, services_and_system};
+use super::{declared_services, for_each_service, join_names, services_and_system};
 use crate::{
     args::{HostExclude, RemoveHost},
     commands::{
@@ -22,11 +22,11 @@ const SYSTEM_HALTS: &str = "the system rollout halts";
 pub(super) async fn exclude(context: &mut Context, args: HostExclude) -> Result<u8, Failure> {
     let HostExclude { host, service, confirmation } = args;
     let scope = super::service_option(service.as_ref());
-    let (services, now) = services_and_system(context, &host, service).await?;
+    let (services, current_state) = services_and_system(context, &host, service).await?;
     Override {
         action: format!("exclude {host} from {}", join_names(&services)),
-        now,
-        assumes: format!("the service can do without {host}"),
+        current_state,
+        assumption: format!("the service can do without {host}"),
         risk: format!(
             "rollouts skip {host}, and it does not count as unavailable, so more hosts than \
              max_unavailable allows may be out of service at once"
@@ -46,19 +46,23 @@ pub(super) async fn remove(context: &mut Context, args: RemoveHost) -> Result<u8
     let RemoveHost { host, confirmation } = args;
     let status = context.client.status(None).await.unwrap_or_default();
     // A host without a service can be removed as well.
-    let mut now = declared(&status, &host, None, true).map(|(_, now)| now).unwrap_or_default();
-    let on_trial = effect_on_system(&status, &host);
-    now.extend(on_trial.map(|effect| format!("{host} is changing its system: if you remove it, {effect}")));
+    let mut current_state = declared_services(&status, &host, None, true)
+        .map(|(_, current_state)| current_state)
+        .unwrap_or_default();
+    let trial_effect = effect_on_system(&status, &host);
+    current_state.extend(
+        trial_effect.map(|effect| format!("{host} is changing its system: if you remove it, {effect}")),
+    );
     if is_reachable(context, &host).await {
-        now.push(format!(
+        current_state.push(format!(
             "{host} is reachable: its agent is running, and will rejoin as a new host unless you stop it first. That also ends a drain"
         ));
     }
     let backups = effect_on_backups(&status, &host);
     Override {
         action: format!("remove {host} from the fleet"),
-        now,
-        assumes: format!("{host} is permanently gone"),
+        current_state,
+        assumption: format!("{host} is permanently gone"),
         risk: format!(
             "its locks are released. If {host} is still running, it keeps serving, more hosts than \
              max_unavailable allows may be out of service at once, and a migration may run twice{}",
@@ -67,10 +71,10 @@ pub(super) async fn remove(context: &mut Context, args: RemoveHost) -> Result<u8
     }
     .confirm(confirmation.yes)?;
     let secrets = secrets::known_to(&context.client, &host).await;
-    let removed = RemoveHostRequest { host: host.to_string(), by: Some(confirmation.operator().into()) };
-    let revision = context.client.operate(Operation::RemoveHost(removed)).await?;
-    let on_system = on_trial.or(has_system_halted(context, &status).await.then_some(SYSTEM_HALTS));
-    let effect = on_system.unwrap_or("rollouts continue without it");
+    let request = RemoveHostRequest { host: host.to_string(), by: Some(confirmation.operator().into()) };
+    let revision = context.client.operate(Operation::RemoveHost(request)).await?;
+    let system_effect = trial_effect.or(has_system_halted(context, &status).await.then_some(SYSTEM_HALTS));
+    let effect = system_effect.unwrap_or("rollouts continue without it");
     let text = format!("{host} is removed: its locks are released, and {effect}");
     let next = format!(
         "stop its agent if it is still running; a new machine can reuse the name {host} with an empty \
@@ -81,7 +85,7 @@ pub(super) async fn remove(context: &mut Context, args: RemoveHost) -> Result<u8
     if session::folder_of(&context.options).is_some() {
         done = done.line("take it out of the other hosts' lists, and of Caddy's: `deployinator setup`");
     }
-    if on_system.is_some() {
+    if system_effect.is_some() {
         done = done.line("rollouts of services continue; for the system, see `deployinator system status`");
     }
     context.printer.done(&Done { host: Some(host), ..done });
@@ -96,11 +100,13 @@ fn effect_on_backups(status: &StatusResponse, host: &HostId) -> Option<String> {
     (!names.is_empty()).then(|| format!("No other host has before_migrate, so migrations of {} run without a backup, including one that is waiting, until you configure it on another host", names.join(", ")))
 }
 
-/// The effect of removing a host during its trial (P18); `None` for any other host.
+/// The effect on the system rollout of removing a host that is trying a new system (P18 in docs/ARCHITECTURE.md).
+/// `None` for any other host.
 fn effect_on_system(status: &StatusResponse, host: &HostId) -> Option<&'static str> {
     let system = status.system.as_ref()?;
     let change = system.host(host.as_str())?.change.as_ref().filter(|it| it.phase() != HostPhase::Granted)?;
-    let (granted_by, active) = (change.rollout?, system.active.as_ref()?);
+    let granted_by = change.rollout?;
+    let active = system.active.as_ref()?;
     if active.is_undo() {
         (granted_by == active.id).then_some("the system's rollback fails")
     } else {
@@ -108,9 +114,10 @@ fn effect_on_system(status: &StatusResponse, host: &HostId) -> Option<&'static s
     }
 }
 
-/// Whether the system rollout has halted since `before`. Removing the only host that has passed its trial causes that.
+/// Whether the system rollout has halted since `before`. That happens if the removed host was the only one on which the
+/// new system had been confirmed.
 async fn has_system_halted(context: &Context, before: &StatusResponse) -> bool {
-    let phase = |system: Option<&ServiceStatus>| Some(system?.active.as_ref()?.phase_word());
+    let phase = |system: Option<&ServiceStatus>| Some(system?.active.as_ref()?.phase_kind());
     phase(before.system.as_ref()) == Some(RolloutWord::Rolling)
         && phase(context.try_status(&ServiceName::system()).await.as_ref()) == Some(RolloutWord::Halted)
 }

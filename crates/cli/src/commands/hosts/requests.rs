@@ -1,4 +1,4 @@
-//! `hosts requests`: merges the access logs of the front hosts.
+//! `hosts requests`: merges the access logs of the front hosts, which run Caddy.
 
 use api::Exit;
 use model::HostId;
@@ -15,7 +15,7 @@ use crate::{
 };
 
 pub(super) async fn run(context: &mut Context, args: &Requests) -> Result<u8, Failure> {
-    // A dry run takes no lock, so this works while another command runs.
+    // Open the session as a dry run, which takes no lock, so that this works while another command runs.
     let ssh = SshArgs { ssh_config: args.ssh_config.clone(), dry_run: true };
     let session = session::existing(context, &ssh, "otherwise read the log of your load balancer").await?;
     let mut logs = Vec::new();
@@ -35,9 +35,14 @@ pub(super) async fn run(context: &mut Context, args: &Requests) -> Result<u8, Fa
         return Err(Failure::new(Exit::Unavailable, text, first.next.as_deref()));
     }
     if logs.is_empty() {
-        let of = args.service.as_ref().map(|service| format!(" of {service}")).unwrap_or_default();
+        let service_suffix =
+            args.service.as_ref().map(|service| format!(" of {service}")).unwrap_or_default();
         let next = "for a service with a domain, start one: `deployinator setup --service NAME --access-log`";
-        return Err(Failure::new(Exit::Rejected, format!("no host has an access log{of}"), Some(next)));
+        return Err(Failure::new(
+            Exit::Rejected,
+            format!("no host has an access log{service_suffix}"),
+            Some(next),
+        ));
     }
     Ok(0)
 }

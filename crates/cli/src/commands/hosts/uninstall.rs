@@ -13,7 +13,7 @@ use provision::{Request, Session, cluster, files::DEFAULT_STATE_DIR, incomplete,
 use tls::Kind;
 
 use self::plan::{Plan, Target};
-use super::{declared, drain, pending};
+use super::{declared_services, drain, pending};
 use crate::{
     args::{Uninstall, WaitFor},
     commands::{
@@ -31,12 +31,13 @@ use crate::{
 const VOTERS_TIMEOUT: Duration = Duration::from_secs(90);
 
 pub(super) async fn run(context: &mut Context, args: &Uninstall) -> Result<u8, Failure> {
-    let otherwise = "this command cannot uninstall a fleet that was installed by hand";
-    let mut session = session::existing(context, &args.ssh, otherwise).await?;
+    let fallback_hint = "this command cannot uninstall a fleet that was installed by hand";
+    let mut session = session::existing(context, &args.ssh, fallback_hint).await?;
     context.client = session.client.clone();
     let Plan { targets, is_whole_fleet, unreached, effects } =
         plan::plan(&session, args).await.map_err(unchanged)?;
-    let (fleet, names) = (session.local.fleet.clone(), join(targets.iter().map(|it| &it.name)));
+    let fleet = session.local.fleet.clone();
+    let names = join(targets.iter().map(|it| &it.name));
     let action = if is_whole_fleet {
         format!("uninstall all of fleet {fleet}: {names}")
     } else {
@@ -91,7 +92,7 @@ fn operator() -> Operator {
     Operator::new(operator_name(None), "uninstall")
 }
 
-/// Stops all services in the usual way. What is left after a failure gets SIGTERM with the agent.
+/// Stops all services gracefully. A service that fails to stop gets SIGTERM later, together with the agent.
 async fn stop_services(context: &mut Context, session: &Session, args: &Uninstall) -> Result<(), Failure> {
     let status = session.client.status(None).await?;
     for service in status.services.iter().filter_map(|it| it.service.parse::<ServiceName>().ok()) {
@@ -117,7 +118,8 @@ async fn leave_cluster(
     args: &Uninstall,
 ) -> Result<(), Failure> {
     let status = session.client.status(None).await?;
-    let services = declared(&status, name, None, false).map(|(services, _)| services).unwrap_or_default();
+    let services =
+        declared_services(&status, name, None, false).map(|(services, _)| services).unwrap_or_default();
     let is_drained = pending(&status, name, &services, Goal::Out).is_ok_and(|waiting| waiting.is_empty());
     if !is_drained {
         if !host.facts.is_running {
@@ -133,16 +135,16 @@ async fn leave_cluster(
     }
     let next = "bring back the unreachable hosts of `deployinator cluster show`. Only a drain moves a vote, so first give a \
                 host without services one: `deployinator setup HOST --service NAME`";
-    let goal = ("the host's vote has not moved", next);
-    cluster::poll(session, goal, VOTERS_TIMEOUT, async |client| {
-        keeps_majority(&cluster::show(client).await?, name)
+    let timeout_message = ("the host's vote has not moved", next);
+    cluster::poll(session, timeout_message, VOTERS_TIMEOUT, async |client| {
+        check_majority_without(&cluster::show(client).await?, name)
     })
     .await?;
     // An agent that still runs would join again as a new host.
     session.progress(&format!("{name}: stopping the agent, and removing the host from the cluster"));
     session.run(&host.ssh, "stop the agent", &[Request::StopAgent]).map_err(incomplete)?;
-    let goal = ("the host is not removed", "run the same command again to resume");
-    let members = cluster::poll(session, goal, VOTERS_TIMEOUT, async |client| {
+    let timeout_message = ("the host is not removed", "run the same command again to resume");
+    let members = cluster::poll(session, timeout_message, VOTERS_TIMEOUT, async |client| {
         if cluster::members(client).await?.iter().any(|(member, _)| member == name) {
             let request = RemoveHostRequest { host: name.to_string(), by: Some(operator().into()) };
             client
@@ -160,11 +162,12 @@ async fn leave_cluster(
     Ok(())
 }
 
-/// Checks that the other voters are a majority. A drained voter hands its vote over, which takes a moment.
-fn keeps_majority(cluster: &ClusterShowResponse, leaving: &HostId) -> Result<(), String> {
+/// Checks that the reachable voters other than `leaving` are a majority. Callers poll this, because the leader needs a
+/// moment to replace a drained voter.
+fn check_majority_without(cluster: &ClusterShowResponse, leaving: &HostId) -> Result<(), String> {
     let remaining =
         cluster.voters.iter().filter(|it| it.host != leaving.as_str() && !cluster.silent.contains(&it.host));
-    // A sole voter has a permanent learner. Any other learner is about to change the voters.
+    // A cluster with one voter keeps one learner permanently. Otherwise, a learner means that the voters are changing.
     let is_settled =
         cluster.learners.is_empty() || (cluster.voters.len() == 1 && cluster.learners.len() == 1);
     if cluster.voters.len() < 2 * remaining.count() && is_settled {
@@ -174,7 +177,7 @@ fn keeps_majority(cluster: &ClusterShowResponse, leaving: &HostId) -> Result<(),
     }
 }
 
-/// Deletes our processes and files. Returns a line for each thing that stays.
+/// Removes Deployinator's processes and files from the host. Returns notes about what is left there.
 fn delete(session: &Session, target: &Target, args: &Uninstall) -> Result<Vec<String>, Failure> {
     let Target { name, host, is_current } = target;
     session.progress(&format!("{name}: uninstalling"));
@@ -185,7 +188,7 @@ fn delete(session: &Session, target: &Target, args: &Uninstall) -> Result<Vec<St
         session.local.forget(Kind::Host, name)?;
     }
     let files = &host.facts.files;
-    // The user has chosen that folder, and may keep other files in it.
+    // A custom state directory is kept, because the user may have other files in it.
     let custom = Some(files.state_dir()).filter(|folder| folder != DEFAULT_STATE_DIR);
     let services = files.settings().into_iter().flat_map(|settings| settings.services.into_values());
     let mut accounts: BTreeSet<String> = services.filter_map(|service| service.programs.user).collect();

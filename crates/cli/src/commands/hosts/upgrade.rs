@@ -19,13 +19,13 @@ use crate::{
 };
 
 /// The path at which `setup` and the tarball install the agent.
-const OWN_AGENT: &str = "/usr/local/bin/deployinatord";
+const AGENT_INSTALL_PATH: &str = "/usr/local/bin/deployinatord";
 /// How long the cluster may take to recover between two hosts.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) async fn run(context: &mut Context, args: &Upgrade) -> Result<u8, Failure> {
-    let otherwise = "otherwise upgrade each host as the guide's page on upgrades describes";
-    let session = session::existing(context, &args.ssh, otherwise).await?;
+    let fallback_hint = "otherwise upgrade each host as the guide's page on upgrades describes";
+    let session = session::existing(context, &args.ssh, fallback_hint).await?;
     let hosts = session.select(&args.filter.hosts).map_err(unchanged)?;
     let programs = Programs::load(&session, args.programs.as_deref(), &Vec::from_iter(&hosts))
         .await
@@ -47,7 +47,7 @@ pub(super) async fn run(context: &mut Context, args: &Upgrade) -> Result<u8, Fai
     let level = cluster::show(&session.client).await.map_or(0, |cluster| cluster.fleet_level);
     let reports = programs::stage(&session, &staged, &programs, level).map_err(unchanged)?;
     if let Err(failure) =
-        collect_all(staged.iter().zip(&reports).map(|(host, report)| check_direction(host, report, args)))
+        collect_all(staged.iter().zip(&reports).map(|(host, report)| check_not_downgrade(host, report, args)))
     {
         programs::discard(&session, &staged);
         return Err(unchanged(failure));
@@ -87,10 +87,12 @@ fn plan(
     hosts: Vec<Host>,
     programs: &Programs,
 ) -> Result<(Vec<Host>, Vec<String>), Failure> {
-    let (mut outdated, mut notes) = (Vec::new(), Vec::new());
+    let mut outdated = Vec::new();
+    let mut notes = Vec::new();
     for host in hosts {
-        let (name, facts) = (host.name(), &host.facts);
-        if facts.version.is_some() && facts.program.as_deref() != Some(OWN_AGENT) {
+        let name = host.name();
+        let facts = &host.facts;
+        if facts.version.is_some() && facts.program.as_deref() != Some(AGENT_INSTALL_PATH) {
             notes.push(format!(
                 "{name} keeps {}, which is from a package: upgrade it with its package manager",
                 installed_version(&host)
@@ -120,8 +122,9 @@ fn installed_version(host: &Host) -> &str {
 }
 
 /// Refuses to downgrade by accident, as from a machine with an old CLI.
-fn check_direction(host: &Host, staged: &Report, args: &Upgrade) -> Result<(), Failure> {
-    let (old, new) = (installed_version(host), staged.get("version").unwrap_or_default());
+fn check_not_downgrade(host: &Host, staged: &Report, args: &Upgrade) -> Result<(), Failure> {
+    let old = installed_version(host);
+    let new = staged.get("version").unwrap_or_default();
     if args.downgrade || version_number(old) <= version_number(new) {
         return Ok(());
     }
@@ -133,8 +136,8 @@ fn check_direction(host: &Host, staged: &Report, args: &Upgrade) -> Result<(), F
 async fn upgrade_next(session: &Session, outdated: &mut Vec<Host>) -> Result<String, Failure> {
     let mut leader = None;
     if session.members.is_ok() {
-        let goal = ("the cluster does not answer", "find the cause: `deployinator cluster show`");
-        leader = cluster::poll(session, goal, RECOVERY_TIMEOUT, cluster::show).await?.leader;
+        let timeout_message = ("the cluster does not answer", "find the cause: `deployinator cluster show`");
+        leader = cluster::poll(session, timeout_message, RECOVERY_TIMEOUT, cluster::show).await?.leader;
     }
     let host =
         outdated.remove(outdated.iter().position(|it| Some(it.name().to_string()) != leader).unwrap_or(0));

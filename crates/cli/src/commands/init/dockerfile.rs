@@ -15,11 +15,11 @@ pub(super) struct Dockerfile {
     pub(super) health_check: Option<HealthCheck>,
     /// The words of `ENTRYPOINT`, unless it has the shell form.
     pub(super) entry_point: Vec<String>,
-    /// It has `CMD` or `ENTRYPOINT`.
+    /// Whether the stage has `CMD` or `ENTRYPOINT`.
     pub(super) has_command: bool,
-    /// Its command starts Thruster on the default port, 80, whatever it exposes.
+    /// Whether the command starts Thruster, Rails's HTTP proxy, on its default port 80, regardless of `EXPOSE`.
     pub(super) starts_thruster: bool,
-    /// It copies `deployinator.toml` or the whole project.
+    /// Whether the stage copies `deployinator.toml` or the whole project.
     pub(super) copies_manifest: bool,
 }
 
@@ -30,7 +30,7 @@ impl Dockerfile {
             .find_map(|name| Some(Self::parse(name, &read(root, name)?)))
     }
 
-    /// The exposed port that the health check uses, or else the first one on which an image can listen.
+    /// The unprivileged exposed port that the health check uses, or else the first unprivileged one.
     pub(super) fn port(&self) -> Option<u16> {
         let mut usable = self.ports.iter().copied().filter(|port| *port >= FIRST_UNPRIVILEGED_PORT);
         let is_checked =
@@ -91,7 +91,8 @@ impl Dockerfile {
                 }
                 ("COPY" | "ADD", [from @ .., to]) => {
                     current.copies_manifest |= match source {
-                        // A folder of an earlier stage is usually the whole application if it keeps its path.
+                        // A copy to the same path, as in `COPY --from=build /app /app`, usually includes the whole
+                        // application, and so the earlier stage's manifest.
                         Some(earlier) => earlier.is_some_and(|it| it.copies_manifest) && from == [*to],
                         None => from.iter().any(|from| [".", "./", manifest::FILE].contains(from)),
                     };
@@ -103,7 +104,7 @@ impl Dockerfile {
     }
 }
 
-/// Replaces a word that is a single variable.
+/// Expands `word` if it is exactly `$NAME` or `${NAME}`, and that variable is known.
 fn expand<'a>(variables: &BTreeMap<&str, &'a str>, word: &'a str) -> &'a str {
     let word = word.trim_matches('"');
     let name = word.strip_prefix('$').map(|name| name.trim_matches(['{', '}']));

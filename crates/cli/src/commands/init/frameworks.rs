@@ -3,15 +3,15 @@
 use std::path::Path;
 
 use super::{
-    command::{from_shell, words},
-    files::{code, has_any, mentions, read},
+    command::{argv, from_shell},
+    files::{has_any, mentions, read, read_code},
     mix::Mix,
     project::{Artifact, Project, Service, WEB},
 };
 
 const WORKER: &str = "worker";
 
-/// A release's `PATH` replaces that of the hosts. The last folder is for NixOS.
+/// Appended to a generated `PATH`, because a release's `PATH` replaces the host's. The last folder is for NixOS.
 const SYSTEM_PATH: &str = "/usr/local/bin:/usr/bin:/bin:/run/current-system/sw/bin";
 
 const SQLITE_NOTE: &str = "a release is read-only: if production uses SQLite, keep its file in a persistent folder, on a single host";
@@ -52,7 +52,7 @@ fn rails(root: &Path) -> Option<Project> {
     ];
     let worker = workers
         .into_iter()
-        .find_map(|(is_used, command)| is_used.then(|| Service::new(WORKER, words(command))));
+        .find_map(|(is_used, command)| is_used.then(|| Service::new(WORKER, argv(command))));
     // Many projects keep database.yml out of their repository.
     let has_database = has_any(root, &["config/database.yml", "db/migrate"]);
     let has_assets = root.join("app/assets").exists()
@@ -66,9 +66,9 @@ fn rails(root: &Path) -> Option<Project> {
         build_note: Some(
             "the release must contain its gems and compiled assets, unless the hosts have them".into(),
         ),
-        migrate: has_database.then(|| words("bin/rails db:migrate")),
+        migrate: has_database.then(|| argv("bin/rails db:migrate")),
         environment: vec![("RAILS_ENV", "production".into()), ("RAILS_LOG_TO_STDOUT", "1".into())],
-        services: [Service::new(WEB, words("bundle exec puma"))].into_iter().chain(worker).collect(),
+        services: [Service::new(WEB, argv("bundle exec puma"))].into_iter().chain(worker).collect(),
         health_path: mentions(root, "config/routes.rb", "rails/health").then_some("/up"),
         assets: has_assets.then_some("public/assets"),
         writable: vec!["log", "tmp", "tmp/pids"],
@@ -78,7 +78,7 @@ fn rails(root: &Path) -> Option<Project> {
 }
 
 fn django(root: &Path) -> Option<Project> {
-    let manage = code(root, "manage.py")?;
+    let manage = read_code(root, "manage.py")?;
     let (_, after) = manage.split_once("DJANGO_SETTINGS_MODULE")?;
     // The variable's name ends at the first quote, and its value is between the next two.
     let module = after.split(['"', '\'']).nth(2);
@@ -91,8 +91,8 @@ fn django(root: &Path) -> Option<Project> {
         kind: "Django".into(),
         framework: Some(Framework::Django),
         declared_name: package.map(str::to_owned),
-        migrate: Some(words("python3 manage.py migrate --noinput")),
-        services: vec![Service::new(WEB, [words("python3 -m gunicorn"), vec![application]].concat())],
+        migrate: Some(argv("python3 manage.py migrate --noinput")),
+        services: vec![Service::new(WEB, [argv("python3 -m gunicorn"), vec![application]].concat())],
         ..python(root, "gunicorn ")
     };
     if let Some(module) = module {
@@ -109,7 +109,8 @@ fn django(root: &Path) -> Option<Project> {
     Some(project)
 }
 
-/// If a project has several modules of settings, `manage.py` names the one with `DEBUG`.
+/// Finds the production counterpart of the settings `module`. If a project has several settings modules, `manage.py`
+/// names the one for development.
 fn production_settings(root: &Path, module: &str) -> Option<String> {
     let prefix = ["dev", "development", "local"]
         .into_iter()
@@ -144,7 +145,8 @@ fn python(root: &Path, extra_packages: &str) -> Project {
     }
 }
 
-/// Debian has no `python`, and the scripts in `vendor/bin` name the interpreter of the machine that installed them.
+/// Rewrites a command to use the host's `python3`. Debian has no `python`, and the scripts in `vendor/bin` name the
+/// interpreter of the machine that installed them.
 pub(super) fn with_host_python(command: &str) -> String {
     match command.split_once(' ').unwrap_or((command, "")) {
         ("python", arguments) => format!("python3 {arguments}"),
@@ -161,8 +163,7 @@ fn laravel(root: &Path) -> Option<Project> {
     } else {
         ("FrankenPHP", "frankenphp php-server --root public --listen :$PORT")
     };
-    let worker =
-        root.join("app/Jobs").exists().then(|| Service::new(WORKER, words("php artisan queue:work")));
+    let worker = root.join("app/Jobs").exists().then(|| Service::new(WORKER, argv("php artisan queue:work")));
     let needs =
         if mentions(root, "Procfile", "web:") { "PHP".to_owned() } else { format!("PHP and {server}") };
     Some(Project {
@@ -172,7 +173,7 @@ fn laravel(root: &Path) -> Option<Project> {
             "the release must contain vendor and compiled assets, and the hosts need {needs}"
         )),
         notes: vec!["set the secret APP_KEY, and the database's DB_ variables".into(), SQLITE_NOTE.into()],
-        migrate: Some(words("php artisan migrate --force")),
+        migrate: Some(argv("php artisan migrate --force")),
         environment: vec![
             ("APP_ENV", "production".into()),
             ("APP_DEBUG", "false".into()),
@@ -187,7 +188,8 @@ fn laravel(root: &Path) -> Option<Project> {
     })
 }
 
-/// Every new Laravel project has Vite's configuration, but one that is only an API never installs it.
+/// Whether Vite builds assets into `public/build`. Its configuration file alone is no proof: every new Laravel project
+/// has one, but an API-only project never installs Vite.
 fn uses_vite(root: &Path) -> bool {
     let config =
         ["vite.config.js", "vite.config.ts", "vite.config.mjs"].into_iter().find_map(|file| read(root, file));
@@ -215,7 +217,7 @@ fn elixir(root: &Path) -> Option<Project> {
                 .into(),
         );
     } else {
-        // The start script needs a value, and Nix's `mixRelease` removes the release's own.
+        // The start script needs a cookie even without distribution, and Nix's `mixRelease` deletes the generated one.
         environment.push(("RELEASE_COOKIE", "unused".into()));
     }
     if mix.uses_phoenix {
@@ -234,22 +236,23 @@ fn elixir(root: &Path) -> Option<Project> {
         framework: Some(Framework::Elixir),
         declared_name: mix.release,
         notes,
-        migrate: mix.migration_module.map(|module| words(&format!("bin/{name} eval {module}.migrate()"))),
+        migrate: mix.migration_module.map(|module| argv(&format!("bin/{name} eval {module}.migrate()"))),
         environment,
         environment_comment: ELIXIR_COMMENT,
-        services: vec![Service::new(WEB, words(&format!("bin/{name} start")))],
+        services: vec![Service::new(WEB, argv(&format!("bin/{name} start")))],
         writable: vec!["tmp"],
         artifact: Artifact::MixRelease(name),
         ..Project::default()
     })
 }
 
-/// Runs the start script's command itself, because npm does not pass SIGTERM on reliably.
+/// Detects a Node.js project. The service runs the start script's command directly, because `npm start` does not
+/// forward SIGTERM reliably.
 fn node(root: &Path, is_image: bool) -> Option<Project> {
     let package: serde_json::Value = serde_json::from_str(&read(root, "package.json")?).ok()?;
     let script =
         |name: &str| package["scripts"][name].as_str().filter(|it| !it.trim().is_empty()).map(from_shell);
-    // In NestJS, `start` compiles the project first.
+    // Prefer `start:prod`: in NestJS, `start` compiles the project first.
     let start = script("start:prod").or_else(|| script("start"));
     // Projects in other languages have a package.json for their assets.
     let others = ["composer.json", "Gemfile", "requirements.txt", "pyproject.toml", "go.mod", "Cargo.toml"];
@@ -265,8 +268,8 @@ fn node(root: &Path, is_image: bool) -> Option<Project> {
         framework: Some(Framework::Node),
         declared_name: package["name"].as_str().map(str::to_owned),
         build_note: Some("the release must contain node_modules and your build's output".into()),
-        // An image's PATH lacks node_modules/.bin.
-        migrate: script("migrate").map(|command| if is_image { words("npm run migrate") } else { command }),
+        // In an image, run the script through npm, because the image's PATH lacks node_modules/.bin.
+        migrate: script("migrate").map(|command| if is_image { argv("npm run migrate") } else { command }),
         environment: vec![
             ("NODE_ENV", "production".into()),
             ("PATH", format!("node_modules/.bin:{SYSTEM_PATH}")),
@@ -280,7 +283,7 @@ fn node(root: &Path, is_image: bool) -> Option<Project> {
     if package["dependencies"]["next"].is_string() {
         project.writable.push(".next/cache");
         project.notes.push(ASSETS_NOTE.into());
-        // A writable folder starts empty, which would hide the built pages.
+        // .next/server cannot be made writable too: a writable folder starts empty, which would hide the built pages.
         if !is_image {
             project.notes.push("Next.js cannot save revalidated pages in the read-only .next/server: set experimental.isrFlushToDisk to false in its configuration, or push an image".into());
         }

@@ -5,19 +5,19 @@ use std::time::Duration;
 use model::Policy;
 use toml::Value;
 
-use super::command::{Words, from_shell};
+use super::command::{Argv, from_shell};
 
 /// Docker's default.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_TIMEOUT_SECS: u64 = 60;
 const PROCESS_TOOLS: [&str; 6] = ["pgrep", "pidof", "ps", "kill", "supervisorctl", "s6-svstat"];
 const LOCAL_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "0.0.0.0"];
-/// Options of curl and wget that change the request, or the answers that pass.
+/// Options of curl and wget that customise the request. A check that uses one cannot become a plain HTTP probe.
 const REQUEST_OPTIONS: [&str; 8] = ["-H", "--header", "-u", "--user", "-X", "--request", "-d", "--data"];
 
 #[derive(Debug, Clone)]
 pub(super) struct HealthCheck {
-    command: Words,
+    command: Argv,
     timeout: Duration,
     start_period: Option<Duration>,
 }
@@ -32,11 +32,12 @@ impl HealthCheck {
         };
         let timeout = duration("--timeout=").unwrap_or(DEFAULT_TIMEOUT);
         let command = command.trim().trim_end_matches("|| exit 1").trim_end();
-        let command: Words = serde_json::from_str(command).unwrap_or_else(|_| from_shell(command));
+        let command: Argv = serde_json::from_str(command).unwrap_or_else(|_| from_shell(command));
         (!command.is_empty()).then_some(Self { command, timeout, start_period: duration("--start-period=") })
     }
 
-    /// The value of `probe`, for an image that exposes `port`. `None` if the check cannot pass in another container.
+    /// The manifest's `probe` value, for an image that exposes `port`. `None` if the check inspects processes: a probe
+    /// runs in a separate container, and cannot see them.
     pub(super) fn probe(&self, port: Option<u16>) -> Option<String> {
         let mut words = self.command.iter().flat_map(|word| word.split([' ', '/']));
         let check = match self.path(port) {
@@ -47,8 +48,8 @@ impl HealthCheck {
         Some(format!("{{ {check}, timeout = \"{}s\" }}", self.timeout.as_secs().clamp(1, MAX_TIMEOUT_SECS)))
     }
 
-    /// Makes the URLs in a shell command follow `PORT`.
-    fn command_on_port(&self, exposed: Option<u16>) -> Words {
+    /// Replaces the exposed port with `$PORT` in the local URLs of a shell command.
+    fn command_on_port(&self, exposed: Option<u16>) -> Argv {
         let mut command = self.command.clone();
         if let [_, option, script] = &mut command[..]
             && option == "-c"
@@ -83,7 +84,8 @@ impl HealthCheck {
         [kind.to_owned()].into_iter().chain(slow_start).collect()
     }
 
-    /// The path of a plain request to the service itself. An HTTP probe is cheaper than a command, and follows `PORT`.
+    /// The URL path, if the check is a plain curl or wget request to the service itself. Such a check becomes an HTTP
+    /// probe, which is cheaper than a command and always uses the assigned `PORT`.
     pub(super) fn path(&self, exposed: Option<u16>) -> Option<String> {
         let line = self.command.join(" ").replace(['"', '\''], "");
         let mut words = line.trim_start_matches("sh -c exec ").split_whitespace();
@@ -95,9 +97,10 @@ impl HealthCheck {
             let url = word.trim_start_matches("http://");
             let (authority, path) = url.split_once('/').unwrap_or((url, ""));
             let (host, port) = authority.split_once(':').unwrap_or((authority, "80"));
-            let is_own = port.starts_with('$') || exposed.is_none_or(|exposed| port.parse() == Ok(exposed));
+            let is_service_port =
+                port.starts_with('$') || exposed.is_none_or(|exposed| port.parse() == Ok(exposed));
             let is_literal = path.chars().all(|letter| letter.is_ascii_graphic() && letter != '$');
-            (LOCAL_HOSTS.contains(&host) && is_own && is_literal).then(|| format!("/{path}"))
+            (LOCAL_HOSTS.contains(&host) && is_service_port && is_literal).then(|| format!("/{path}"))
         })
     }
 }

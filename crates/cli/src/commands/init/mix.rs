@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::files::{code, mentions};
+use super::files::{mentions, read_code};
 
 #[derive(Debug)]
 pub(super) struct Mix {
@@ -12,17 +12,17 @@ pub(super) struct Mix {
     pub(super) migration_module: Option<String>,
     pub(super) uses_phoenix: bool,
     pub(super) uses_ecto: bool,
-    /// A file in `rel` names the node, which overrides the manifest's `RELEASE_DISTRIBUTION`.
+    /// Whether a file in `rel` configures distributed Erlang, which overrides the manifest's `RELEASE_DISTRIBUTION`.
     pub(super) is_distributed: bool,
 }
 
 impl Mix {
     pub(super) fn find(root: &Path) -> Option<Self> {
-        let project = code(root, "mix.exs")?;
+        let project = read_code(root, "mix.exs")?;
         let app = atom(&project, "app:").or_else(|| atom(&project, "@app"));
         let release = atom(&project, "default_release:").or_else(|| first_release(&project)).or(app);
         let migration_module = app.and_then(|app| {
-            let module = code(root, &format!("lib/{app}/release.ex"))?;
+            let module = read_code(root, &format!("lib/{app}/release.ex"))?;
             let name = name_at(after(&module, "defmodule").next()?)?;
             module.contains("def migrate").then(|| name.to_owned())
         });

@@ -1,11 +1,11 @@
-//! Chooses an application's name. A fleet tells applications apart by it, so it must not be a common one.
+//! Chooses an application's name. A fleet identifies applications by name, so generic names such as `app` are avoided.
 
 use std::{
     hash::{BuildHasher as _, RandomState},
     path::Path,
 };
 
-/// Leaves room for two parts in a name.
+/// The maximum length of each half of a two-part name, such as `REPOSITORY-FOLDER`.
 const PART_LIMIT_BYTES: usize = 31;
 
 /// Words from usual folder names and from project templates.
@@ -16,7 +16,8 @@ const GENERIC_WORDS: &str = "admin api app application apps backend bot build ch
     test tmp typescript ui v vite web webapp website work worker workspace world www \
     gettingstarted helloworld";
 
-/// The folder comes first, because the name that a project declares is often still that of its template.
+/// Derives a name from the project's folder, its repository or its `declared` name, or else adds a random suffix. The
+/// folder is preferred, because the declared name is often still that of a project template.
 pub(super) fn derive(root: &Path, declared: Option<&str>) -> String {
     let folder = folder_name(root);
     if is_distinctive(&folder) {
@@ -27,7 +28,7 @@ pub(super) fn derive(root: &Path, declared: Option<&str>) -> String {
     if let Some(repository) = repository.filter(|name| is_distinctive(name)) {
         return format!("{repository:.PART_LIMIT_BYTES$}-{folder:.PART_LIMIT_BYTES$}");
     }
-    // A hash of the path would not do: every project in a container is at /app.
+    // The suffix is random instead of a stable hash of the path, because every project in a container is at /app.
     let random = RandomState::new().hash_one(root) & 0xff_ffff;
     declared
         .map(slug)

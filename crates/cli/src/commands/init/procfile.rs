@@ -2,9 +2,9 @@
 
 use std::{fs, path::Path};
 
-use model::{ServiceName, output::neutral};
+use model::{ServiceName, output::sanitize};
 
-/// These come with text that was copied from a web page. A shell takes them for part of a word.
+/// No-break spaces, which appear in text copied from a web page. A shell would treat them as part of a word.
 const NO_BREAK_SPACES: [char; 3] = ['\u{a0}', '\u{2007}', '\u{202f}'];
 
 const MIGRATIONS: [&str; 6] =
@@ -47,7 +47,7 @@ impl Procfile {
             }) {
                 Some(("release", command)) => procfile.release = Some(command.to_owned()),
                 Some((name, command)) => procfile.add_process(name, command),
-                None => procfile.notes.push(format!("skipped this line of the Procfile: {}", neutral(line))),
+                None => procfile.notes.push(format!("skipped this line of the Procfile: {}", sanitize(line))),
             }
         }
         procfile
@@ -75,7 +75,8 @@ impl Procfile {
     }
 }
 
-/// The command that Thruster wraps, unless Thruster is given a port.
+/// Removes the `thrust` wrapper (Thruster, Rails's HTTP proxy) from a command. `None` if there is no such wrapper, or
+/// if the command sets Thruster's port.
 fn without_thruster(command: &str) -> Option<String> {
     if command.contains("HTTP_PORT=") {
         return None;

@@ -5,7 +5,7 @@ use std::path::Path;
 use model::{ServiceName, ids::InvalidId};
 
 use super::{
-    command::{Words, from_shell, words},
+    command::{Argv, argv, from_shell},
     dockerfile::Dockerfile,
     files::read,
     frameworks::{self, Framework},
@@ -29,13 +29,13 @@ pub(super) enum Artifact {
 #[derive(Debug)]
 pub(super) struct Service {
     pub(super) name: String,
-    pub(super) command: Words,
-    /// It gets the port and the probe.
+    pub(super) command: Argv,
+    /// Whether this is the web service, which gets the port and the probe.
     pub(super) is_web: bool,
 }
 
 impl Service {
-    pub(super) fn new(name: &str, command: Words) -> Self {
+    pub(super) fn new(name: &str, command: Argv) -> Self {
         Self { name: name.to_owned(), command, is_web: name == WEB }
     }
 }
@@ -50,7 +50,7 @@ pub(super) struct Project {
     pub(super) build_note: Option<String>,
     /// Manual steps before the first push.
     pub(super) notes: Vec<String>,
-    pub(super) migrate: Option<Words>,
+    pub(super) migrate: Option<Argv>,
     pub(super) environment: Vec<(&'static str, String)>,
     pub(super) environment_comment: &'static str,
     /// The web service is the first.
@@ -60,7 +60,8 @@ pub(super) struct Project {
     pub(super) probe: Option<String>,
     pub(super) writable: Vec<&'static str>,
     pub(super) persistent: Vec<String>,
-    /// Set only if the framework reads the folder at each request.
+    /// The folder of static assets. Set only if the framework reads it on each request, because it must also serve
+    /// files that are added from other releases.
     pub(super) assets: Option<&'static str>,
     pub(super) artifact: Artifact,
     /// The web service runs the image's own command.
@@ -85,7 +86,7 @@ impl Project {
             project.add_flake();
         }
         if project.services.is_empty() {
-            project.services.push(Service::new(WEB, words("bin/serve")));
+            project.services.push(Service::new(WEB, argv("bin/serve")));
             if !root.join("bin/serve").exists() {
                 project.notes.push("replace bin/serve with the command that starts your application".into());
             }
@@ -101,7 +102,8 @@ impl Project {
         self.services.iter().map(|service| service.name.parse()).collect()
     }
 
-    /// Gives the first service this name, and the others this prefix, unless the first already has the name.
+    /// Renames the first service to `name`, and prefixes the others with `name-`. Does nothing if the first service
+    /// already has that name.
     pub(super) fn rename_services(&mut self, name: &ServiceName) {
         if let Some((first, others)) = self.services.split_first_mut()
             && first.name != name.as_str()
@@ -147,7 +149,8 @@ impl Project {
         format!("check the file,{build} then preview a push: `deployinator push {source} --dry-run`")
     }
 
-    /// A Dockerfile takes precedence, because many flakes provide only a development shell.
+    /// Deploys the project as a Nix store path. A Dockerfile takes precedence, because many flakes provide only a
+    /// development shell.
     fn add_flake(&mut self) {
         let copy = format!("add `cp {} $out/` to the package's postInstall", manifest::FILE);
         if matches!(self.artifact, Artifact::Image) {
@@ -170,7 +173,8 @@ impl Project {
         let has_low_port = dockerfile.low_port().is_some();
         let is_usable = dockerfile.has_command && !has_low_port && !dockerfile.starts_thruster;
         if procfile.has(WEB) {
-            // Dokku prefers the Procfile. Heroku ignores it beside a heroku.yml, so it may not fit the image.
+            // Prefer the Procfile, as Dokku does. But Heroku ignores the Procfile if there is a heroku.yml, so in that
+            // case its command may not work in the image.
             self.keeps_cmd = is_usable && root.join("heroku.yml").exists();
             let note = if self.keeps_cmd {
                 "the image's CMD runs instead of the Procfile's web, because the project has a heroku.yml"
@@ -180,26 +184,28 @@ impl Project {
             self.notes.push(note.into());
         } else if self.services.iter().any(|service| service.is_web) {
             self.keeps_cmd = match self.framework {
-                // Their usual servers listen on PORT.
+                // If the image's command is unusable, fall back to the framework's usual server, which listens on PORT.
                 Some(Framework::Rails | Framework::Django) => is_usable,
                 // PHP's base images start a server.
                 Some(Framework::Laravel) => true,
                 _ => dockerfile.has_command || has_low_port,
             };
         } else if self.services.is_empty() || !dockerfile.ports.is_empty() {
-            self.services.insert(0, Service::new(WEB, words("PROGRAM ARGUMENT")));
+            self.services.insert(0, Service::new(WEB, argv("PROGRAM ARGUMENT")));
             self.keeps_cmd = true;
         }
     }
 
-    /// The image brings its own variables. The framework still supplies migration, workers and folders.
+    /// Deploys the project as an image. The image has its own environment variables, so the framework's are dropped. The
+    /// framework still supplies the migration, workers and persistent folders.
     fn add_dockerfile(&mut self, dockerfile: &Dockerfile) {
         let name = dockerfile.name;
         self.kind =
             if self.kind.is_empty() { format!("a {name}") } else { format!("a {name} with {}", self.kind) };
         self.artifact = Artifact::Image;
         self.port = dockerfile.port();
-        // Copies of an Elixir image share the host's network, so they need the same settings as a folder.
+        // Elixir keeps its variables: its containers share the host's network, so they would conflict just as plain
+        // processes do.
         if self.framework != Some(Framework::Elixir) {
             self.environment.clear();
         }
@@ -218,7 +224,7 @@ impl Project {
             self.probe = check.probe(self.port);
             self.notes.extend(check.notes(self.port));
         }
-        // Commands follow the entry point, so they must not repeat it.
+        // A command is appended to the image's ENTRYPOINT, so remove that prefix if the command repeats it.
         let entry_point = &dockerfile.entry_point;
         for command in self.services.iter_mut().map(|it| &mut it.command).chain(&mut self.migrate) {
             if command.len() > entry_point.len() && command.starts_with(entry_point) {
@@ -229,7 +235,8 @@ impl Project {
         dockerfile.volumes.iter().for_each(|volume| self.add_volume(volume));
     }
 
-    /// `push` warns of a volume that is left out here.
+    /// Adds a Dockerfile's `VOLUME` to the persistent folders, unless it is temporary, already covered, or has an
+    /// unusual path. `push` warns about a volume that is left out.
     fn add_volume(&mut self, volume: &str) {
         let path = Path::new(volume);
         let is_plain = volume.chars().all(|it| it.is_ascii_alphanumeric() || "/-_.".contains(it))

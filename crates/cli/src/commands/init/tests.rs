@@ -120,7 +120,7 @@ fn the_release_name_comes_from_mix_exs() {
     }
 }
 
-/// The example's settings are tested on real agents.
+/// `init` must match the NixOS example's manifest, because that manifest is tested on real agents.
 #[test]
 fn elixir_gets_the_settings_of_the_example() {
     let example = include_str!("../../../../../terraform/examples/nixos/app/deployinator.toml");

@@ -33,13 +33,14 @@ struct Source {
     unreachable: BTreeSet<String>,
     /// The hosts that sent lines to which the time filter could not apply.
     unfiltered: BTreeSet<String>,
-    /// Those of `unfiltered` that no warning has named yet.
+    /// The hosts in `unfiltered` that no warning has named yet.
     to_report: Vec<String>,
 }
 
 struct Output<'a> {
     printer: &'a mut Printer,
-    /// Applied here, so that it works with agents of any version, and sees secrets only in their masked form.
+    /// The `--grep` pattern. The CLI applies it, so that it works with agents of any version, and sees secrets only in
+    /// their masked form.
     pattern: Option<Regex>,
     filters_by_time: bool,
     follows: bool,
@@ -72,8 +73,8 @@ impl<'a> Session<'a> {
     /// Prints the existing lines, and then new ones as they arrive, until the output is closed.
     pub(super) async fn follow(&mut self, by_time: bool) -> Result<(), Failure> {
         self.output.follows = true;
-        if 1 < self.sources.len() {
-            // Only streams that end can be merged exactly.
+        if self.sources.len() > 1 {
+            // Only finite streams can be merged in exact order, so print the existing lines before following.
             self.print_existing(by_time).await?;
         }
         self.reopen(true);
@@ -102,7 +103,7 @@ impl<'a> Session<'a> {
         Ok(Summary { found: self.output.found, is_complete })
     }
 
-    /// Replaces each stream with one that continues it.
+    /// Reopens each stream at the position that it has reached.
     fn reopen(&mut self, follow: bool) {
         for source in &mut self.sources {
             source.logs = self.client.logs(LogsRequest { follow, ..source.logs.continuation() });
@@ -116,20 +117,21 @@ impl<'a> Session<'a> {
         for source in sources.iter_mut() {
             heads.push(output.next_lines(source).await?);
         }
-        let key = |at: usize, at_ms: Option<u64>| (at_ms.filter(|_| by_time), at);
+        let key = |index: usize, at_ms: Option<u64>| (at_ms.filter(|_| by_time), index);
         while !output.printer.is_closed() {
-            let first_key =
-                |(at, head): (usize, &Option<LogLines>)| Some(key(at, head.as_ref()?.lines.first()?.at_ms));
+            let first_key = |(index, head): (usize, &Option<LogLines>)| {
+                Some(key(index, head.as_ref()?.lines.first()?.at_ms))
+            };
             let keys: BTreeSet<_> = heads.iter().enumerate().filter_map(first_key).collect();
-            let Some(&(_, at)) = keys.first() else { break };
-            let Some(mut batch) = heads[at].take() else { break };
+            let Some(&(_, index)) = keys.first() else { break };
+            let Some(mut batch) = heads[index].take() else { break };
             let next = keys.iter().nth(1);
             let older =
-                batch.lines.iter().take_while(|line| next.is_none_or(|next| key(at, line.at_ms) < *next));
+                batch.lines.iter().take_while(|line| next.is_none_or(|next| key(index, line.at_ms) < *next));
             let rest = batch.lines.split_off(older.count());
-            output.printer.log_lines(&sources[at].service, &batch);
-            heads[at] = if rest.is_empty() {
-                output.next_lines(&mut sources[at]).await?
+            output.printer.log_lines(&sources[index].service, &batch);
+            heads[index] = if rest.is_empty() {
+                output.next_lines(&mut sources[index]).await?
             } else {
                 Some(LogLines { lines: rest, ..batch })
             };
@@ -169,7 +171,7 @@ impl Output<'_> {
                 }
             }
             Step::Lost(attempt) => self.printer.log_lost(&attempt),
-            Step::Waiting(waits) => self.printer.log_unavailable(&waits),
+            Step::Waiting(notice) => self.printer.log_unavailable(&notice),
         }
         None
     }

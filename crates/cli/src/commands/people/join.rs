@@ -26,7 +26,8 @@ use crate::{
     render::{Done, set_fleet_options, warn},
 };
 
-/// The key that waits for an invitation. It then moves to the fleet's credentials, so that the next one is a new key.
+/// The file that stores a new private key until its invitation arrives. The key then moves to the fleet's credentials,
+/// so that the next `people join` generates a new key.
 const PENDING_KEY: &str = "pending.key";
 
 pub(super) fn run(context: &mut Context, args: &Join) -> Result<u8, Failure> {
@@ -61,7 +62,7 @@ fn request(fleets: &Fleets) -> Result<Done, Failure> {
         .next("they send you a file, for `deployinator people join FILE`"))
 }
 
-/// Waits for the path of the invitation, so that one command is enough.
+/// Prompts for the path of the invitation, which saves the user from running `people join` a second time.
 fn ask_for_file() -> Option<PathBuf> {
     // If the prompt cannot be shown, the user has still seen the command above.
     let _ = write!(io::stderr(), "path of that file, or Enter to continue later: ");
@@ -111,14 +112,14 @@ fn accept(fleets: &Fleets, file: &Path, name: Option<&str>) -> Result<Done, Fail
             .try_for_each(|(file, content, mode)| atomicfile::replace(&folder.join(file), content, *mode))
     };
     write(draft.path()).map_err(failed("write", &root))?;
-    let own = Credentials::open(draft.path())
+    let own_name = Credentials::open(draft.path())
         .map_err(|_| invalid("its certificate does not fit its CA".into()))?
         .name()
-        .own;
+        .id;
     let folder = root.join(name);
     write(&folder).map_err(failed("write", &folder))?;
 
-    // Addresses that the user has added, such as a tunnel, stay.
+    // Keep the addresses that the user has added, such as that of a tunnel.
     let mut agents = earlier.map(|it| it.agents).unwrap_or_default();
     agents.extend(
         invitation.agents.iter().filter(|agent| !agents.contains(agent)).cloned().collect::<Vec<_>>(),
@@ -131,7 +132,7 @@ fn accept(fleets: &Fleets, file: &Path, name: Option<&str>) -> Result<Done, Fail
         set_fleet_options(format!("--fleet {name}"));
     }
     Ok(Done::plain("people join")
-        .line(format!("saved fleet {name}, with your certificate as {own}"))
+        .line(format!("saved fleet {name}, with your certificate as {own_name}"))
         .next("check your access and your role: `deployinator whoami`"))
 }
 

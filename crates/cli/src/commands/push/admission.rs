@@ -1,4 +1,5 @@
-//! Checks that the fleet can read a release's `deployinator.toml`, and that the services are its application's.
+//! Checks that the fleet can read a release's `deployinator.toml`, and that the target services do not belong to
+//! another application.
 //!
 //! The fleet enforces both. Checking here saves the upload, and covers agents that are too old to explain a refusal.
 
@@ -30,7 +31,7 @@ pub(super) async fn check_local(
 ) -> Result<(), Failure> {
     let definition = application::definition_in(root).ok().flatten().unwrap_or_default();
     if definition.name.is_none() {
-        // An image may lack its project's file, so the current directory decides.
+        // An image may lack its project's `deployinator.toml`, so use the project in the current directory.
         application::check_named(client, services).await?;
     }
     let Some(key) = definition.newest_key() else { return Ok(()) };
@@ -44,7 +45,7 @@ pub(super) async fn check_local(
         let owner: Option<ApplicationName> =
             application::owners(&status, service).last().and_then(|owner| owner.parse().ok());
         if let Some(owner) = owner.filter(|owner| owner != name && Some(owner) != args.rename_from.as_ref()) {
-            let next = api::refusal::second_application(service, owner.as_str(), name.as_str());
+            let next = api::refusal::second_application_hint(service, owner.as_str(), name.as_str());
             let refusal =
                 Rejection::OtherApplication { service: service.clone(), owner, application: name.clone() };
             return Err(Failure::new(Exit::Rejected, format!("push: {refusal}"), Some(&next)));
@@ -58,7 +59,8 @@ fn too_new(key: NewKey) -> Failure {
     Failure::new(Exit::Rejected, key.refusal("upgrade all agents"), Some(next))
 }
 
-/// Explains an older agent's refusal of a release that only the agent could read. That refusal has no code.
+/// Rewrites an older agent's "unknown key" error as advice to upgrade, for releases that the CLI could not check
+/// locally. That error has no code, so this matches its text.
 pub(super) fn explain_unknown_key(failure: Failure) -> Failure {
     let is_unknown = |key: &&NewKey| {
         let separator = if key.name() == key.path { ' ' } else { '.' };
@@ -70,8 +72,9 @@ pub(super) fn explain_unknown_key(failure: Failure) -> Failure {
     }
 }
 
-/// On a terminal, asks before a named release replaces an unnamed one. Returns the warnings that it has shown.
-pub(super) async fn confirm_first_name(
+/// On a terminal, asks for confirmation before a release with an application name replaces a release without one.
+/// Returns the warnings that were shown.
+pub(super) async fn confirm_naming(
     client: &Client,
     services: &[ServiceName],
     push: &PushRequest,
@@ -100,7 +103,7 @@ pub(super) async fn confirm_first_name(
         render::warn(&warning);
         warnings.push(warning);
     }
-    // A signal must still remove the scratch files.
+    // Prompt on another thread, so that Ctrl-C at the prompt still removes the scratch files.
     scratch::blocking(|| confirm::prompt("push")).await?;
     Ok(warnings)
 }

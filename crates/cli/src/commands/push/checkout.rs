@@ -1,4 +1,4 @@
-//! Finds the commit of a directory or file in a Git checkout. In doubt it finds none, and it never fails a push.
+//! Finds the commit of a directory or file in a Git checkout. Returns none when in doubt, and never fails a push.
 
 #[cfg(test)]
 pub(super) mod tests;
@@ -44,7 +44,8 @@ pub(super) async fn revision(source: &Source, exclude: &[String]) -> Option<Stri
     let has_new_files = if tracked.iter().filter(is_visible).any(is_shipped) {
         ships_untracked
     } else {
-        // Only ignored files count as build output, and a repository of dotfiles ignores whole projects.
+        // No tracked file is shipped, so the source may be build output. It counts as such only if Git ignores it.
+        // A dotfiles repository in the home directory proves nothing, because it ignores whole unrelated projects.
         let is_home = env::home_dir().and_then(|home| home.canonicalize().ok()).as_ref() == Some(&root);
         let built = *shipped.values().max()?;
         let is_outdated = tracked.iter().filter_map(|path| modified(path)).any(|edited| edited > built);
@@ -59,7 +60,7 @@ pub(super) async fn revision(source: &Source, exclude: &[String]) -> Option<Stri
 }
 
 /// Whether `folder` is in a checkout that does not have this commit.
-pub(super) async fn lacks(folder: &Path, revision: &str) -> bool {
+pub(super) async fn lacks_commit(folder: &Path, revision: &str) -> bool {
     let commit = format!("{revision}^{{commit}}");
     git(folder, &["rev-parse", "--git-dir"]).await.is_some()
         && git(folder, &["cat-file", "-e", "--", &commit]).await.is_none()
@@ -73,7 +74,10 @@ async fn shipped_files(source: &Source, exclude: &[String]) -> Option<BTreeMap<P
     }
     let exclude = exclude.to_vec();
     let folder = blocking(move || Folder::open(&root, &exclude)).await.ok()?;
-    folder.files().map(|(path, found)| Some((folder.root().join(path), found.modified().ok()?))).collect()
+    folder
+        .files()
+        .map(|(path, metadata)| Some((folder.root().join(path), metadata.modified().ok()?)))
+        .collect()
 }
 
 fn modified(path: &Path) -> Option<SystemTime> {

@@ -22,7 +22,7 @@ use crate::{
 pub(super) struct Promotion {
     fleet: String,
     client: Client,
-    /// The services that run the release there. Not empty.
+    /// The services that run the release in the source fleet. Not empty.
     pub(super) services: Vec<ServiceName>,
     pub(super) release: Release,
     provenance: Provenance,
@@ -55,7 +55,7 @@ impl Promotion {
         }
         let release_of = |name: &ServiceName| {
             let service = status.service(name.as_str());
-            serving(service.ok_or_else(|| {
+            serving_release(service.ok_or_else(|| {
                 refusal(format!("it has no service {name}"), "name a service that both fleets have")
             })?)
         };
@@ -76,7 +76,8 @@ impl Promotion {
         Ok(Self { fleet: fleet.to_owned(), release: releases[0].clone(), client, services, provenance })
     }
 
-    /// The destination verifies the files against the id when it unpacks them.
+    /// Downloads the release without verifying it. The destination fleet checks the files against the id when it
+    /// unpacks them.
     pub(super) async fn download(&self, context: &mut Context) -> Result<Local, Failure> {
         let id: ReleaseId = self.release.id.parse().map_err(|error| lookup::invalid_id(&error))?;
         context.printer.progress(&format!("downloading {} from fleet {}", short(id.as_str()), self.fleet));
@@ -87,29 +88,31 @@ impl Promotion {
             Failure::new(Exit::Unavailable, text, Some("nothing was pushed: push again"))
         };
         let mut parcel = tempfile::tempfile().map_err(scratch_failure)?;
-        let (mut meter, mut so_far) = (ProgressMeter::begin(), StageProgress::default());
+        let mut meter = ProgressMeter::begin();
+        let mut progress = StageProgress::default();
         while let Some(data) = download.next().await.map_err(interrupted)? {
             parcel.write_all(&data).map_err(scratch_failure)?;
-            so_far.bytes_done += data.len() as u64;
-            meter.show("downloaded", so_far);
+            progress.bytes_done += data.len() as u64;
+            meter.show("downloaded", progress);
         }
         Ok(Local::packed(id, parcel))
     }
 
-    /// The revision and the author belong to the release, whereas the environment describes this push.
-    pub(super) fn inherit_provenance(&self, typed: ProvenanceArgs) -> ProvenanceArgs {
+    /// Defaults the revision and the author to those recorded in the source fleet, because they describe the release.
+    /// The CI run is not inherited, because it describes this push.
+    pub(super) fn inherit_provenance(&self, args: ProvenanceArgs) -> ProvenanceArgs {
         let inherited = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
         ProvenanceArgs {
             // An unknown revision stays unknown: this CI run has not built the release.
-            git_rev: typed.git_rev.or_else(|| Some(self.provenance.git_rev.clone())),
-            author: typed.author.or(inherited(&self.provenance.author)),
-            ci_run: typed.ci_run,
+            git_rev: args.git_rev.or_else(|| Some(self.provenance.git_rev.clone())),
+            author: args.author.or(inherited(&self.provenance.author)),
+            ci_run: args.ci_run,
         }
     }
 }
 
-/// The completed release, unless the service is leaving it.
-fn serving(service: &ServiceStatus) -> Result<&Release, Failure> {
+/// The release of the service's last completed rollout. Fails if a change to another release is unfinished.
+fn serving_release(service: &ServiceStatus) -> Result<&Release, Failure> {
     let name = &service.service;
     let release = service.completed.as_ref();
     let release = release

@@ -15,7 +15,8 @@ pub(super) fn resolve(args: ProvenanceArgs, environment: impl Fn(&str) -> Option
     let variable = |name: &str| one_line(&environment(name)?);
     let first = |names: [&str; 3]| names.into_iter().find_map(variable);
     let github = || {
-        let (server, repository) = (variable("GITHUB_SERVER_URL")?, variable("GITHUB_REPOSITORY")?);
+        let server = variable("GITHUB_SERVER_URL")?;
+        let repository = variable("GITHUB_REPOSITORY")?;
         Some(format!("{server}/{repository}/actions/runs/{}", variable("GITHUB_RUN_ID")?))
     };
     let run = || github().or_else(|| variable("CI_JOB_URL")).or_else(|| variable("BUILDKITE_BUILD_URL"));
@@ -28,8 +29,8 @@ pub(super) fn resolve(args: ProvenanceArgs, environment: impl Fn(&str) -> Option
     }
 }
 
-/// The revision of a release for which neither the options nor CI name one. `checked_out` is that of the local files.
-pub(super) async fn detected(delivery: &Delivery, checked_out: Option<String>) -> Option<String> {
+/// Detects the Git revision if neither the options nor CI provide it. `checked_out` is the local checkout's revision.
+pub(super) async fn detect_revision(delivery: &Delivery, checked_out: Option<String>) -> Option<String> {
     match (delivery, delivery.image()) {
         // The hosts' copy may be another build.
         (Delivery::NotUploaded { .. }, _) => None,
@@ -38,22 +39,25 @@ pub(super) async fn detected(delivery: &Delivery, checked_out: Option<String>) -
     }
 }
 
-/// A CI job may deploy an image that an earlier commit, or another repository, has built.
-pub(super) fn warn_if_label_differs(delivery: &Delivery, of_ci: &str) {
+/// Warns if the image's label names another commit than CI does. A CI job may deploy an image that was built from an
+/// earlier commit, or from another repository.
+pub(super) fn warn_if_label_differs(delivery: &Delivery, ci_revision: &str) {
     let label = delivery.image().and_then(|image| one_line(image.revision()?.trim()));
-    if let Some(label) = label.filter(|label| !of_ci.starts_with(label.as_str()) && !label.starts_with(of_ci))
+    if let Some(label) =
+        label.filter(|label| !ci_revision.starts_with(label.as_str()) && !label.starts_with(ci_revision))
     {
         render::warn(&format!(
-            "this push records CI's commit {of_ci}, but the image's label names {label}. To choose, pass --git-rev"
+            "this push records CI's commit {ci_revision}, but the image's label names {label}. To choose, pass --git-rev"
         ));
     }
 }
 
-/// An image inherits the labels of its base image, so a project that builds images must know the commit.
+/// Reads the commit from an image's label. If the project builds images, the commit must be in its checkout,
+/// because the label may be inherited from a base image.
 async fn from_label(label: &str, project: &Path) -> Option<String> {
     let label = one_line(label.trim())?;
     let builds_images = ["Dockerfile", "Containerfile"].iter().any(|name| project.join(name).exists());
-    if builds_images && checkout::lacks(project, label.trim_end_matches(Provenance::DIRTY)).await {
+    if builds_images && checkout::lacks_commit(project, label.trim_end_matches(Provenance::DIRTY)).await {
         render::warn(&format!(
             "the image's label names commit {label}, which is not in this checkout and may be that of a base image. \
              To record a commit, pass --git-rev"

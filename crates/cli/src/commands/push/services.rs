@@ -21,7 +21,7 @@ use crate::{
     failure::Failure,
 };
 
-/// Returns at least one.
+/// Returns the services to push to. The list is never empty.
 pub(super) async fn choose(
     context: &Context,
     args: &Push,
@@ -31,7 +31,7 @@ pub(super) async fn choose(
     let mut defined = match origin {
         _ if named.iter().any(ServiceName::is_system) => Vec::new(),
         Origin::Fleet(promotion) => application::defined_by(&promotion.release),
-        Origin::Typed { source, .. } => match source.kind {
+        Origin::Argument { source, .. } => match source.kind {
             SourceKind::Directory | SourceKind::StorePath => in_directory(&source.name)?,
             SourceKind::File | SourceKind::Image(_) | SourceKind::Url => Vec::new(),
         },
@@ -40,10 +40,10 @@ pub(super) async fn choose(
         return lookup::distinct(named);
     }
     let status = context.client.status(None).await?;
-    if defined.is_empty() && 1 < status.services.len() {
+    if defined.is_empty() && status.services.len() > 1 {
         defined = match origin {
             Origin::Fleet(promotion) => return application::with_hosts(&promotion.services, &status),
-            Origin::Typed { source, opened } => {
+            Origin::Argument { source, opened } => {
                 in_archive_or_cache(context, args, &status, source, opened).await?
             }
         };
@@ -67,14 +67,14 @@ pub(super) async fn choose(
     if named.is_empty() { application::with_hosts(&defined, &status) } else { lookup::distinct(named) }
 }
 
-/// Reports an invalid definition before anything is uploaded.
+/// The services that the release at `path` defines. Reports an invalid definition before anything is uploaded.
 fn in_directory(path: &str) -> Result<Vec<ServiceName>, Failure> {
     let root = Path::new(path);
     let is_readable = root.join(manifest::FILE).metadata().is_ok() && root.read_dir().is_ok();
     match application::defined_in(root) {
         Err(error) if is_readable => {
             let text = format!("push {path}: {}: {}", manifest::FILE, error.problem);
-            Err(Failure::new(Exit::Rejected, text, Some(error.next)))
+            Err(Failure::new(Exit::Rejected, text, Some(error.hint)))
         }
         defined => Ok(defined.unwrap_or_default()),
     }
@@ -94,7 +94,8 @@ async fn in_archive_or_cache(
     if source.path().exists() || status.fleet_level < LEVEL_4 {
         return Ok(Vec::new());
     }
-    // Only an agent can read the release. A preview does so for any service that accepts this caller and source.
+    // Only an agent can read the release, so ask for a push preview. A preview needs a service: try each, until one
+    // accepts this caller and source.
     let mut refusal = None;
     for service in status.services.iter().filter_map(|it| it.service.parse::<ServiceName>().ok()) {
         let preview = async {

@@ -1,4 +1,4 @@
-//! The steps of `remove` in a fleet from `setup`: its hosts' files, sites and accounts.
+//! The SSH steps of `remove`, in a fleet that `setup` created: updates configuration files, Caddy sites and accounts.
 
 use std::collections::BTreeSet;
 
@@ -33,7 +33,7 @@ pub(super) struct ManagedHosts {
     session: Session,
     /// One for each selected host.
     edits: Vec<Edit>,
-    /// The services that have a site, with their domains.
+    /// The services that have a Caddy site, with their domains.
     sites: BTreeSet<(ServiceName, String)>,
     reloads_caddy: bool,
     hosts_losing_caddy: Vec<HostId>,
@@ -47,12 +47,12 @@ impl ManagedHosts {
         }
         let session = session::existing(context, &plan.args.ssh, "otherwise edit the hosts' files").await?;
         session.require_cluster()?;
-        // Any host may be a site's front host.
+        // Inspect all hosts, not only the selected ones, because any host may run Caddy for the service.
         let mut hosts = session.select(&[])?;
         let sites = hosts.iter().flat_map(|host| host.facts.caddy.sites());
         let sites = sites.filter(|site| plan.has_service(site.service.as_str()));
         let sites: BTreeSet<_> = sites.map(|site| (site.service, join(&site.domains))).collect();
-        // An interrupted run may have deleted only the site's file.
+        // An interrupted run may have deleted the site's file without reloading Caddy.
         let reloads_caddy = !sites.is_empty() || hosts.iter().any(|host| host.facts.caddy.is_reload_due);
         for host in &hosts {
             if host.facts.caddy.sites().any(|site| plan.has_service(site.service.as_str())) {
@@ -122,7 +122,7 @@ impl ManagedHosts {
             wait::wait_for_service(context, service.clone(), &WaitFor { wait: true, timeout }, Goal::Out)
                 .await?;
         }
-        // A drained host holds a slot until it has dropped the service.
+        // Go host by host, because a drained host holds a slot until the service is out of its configuration.
         for edit in &mut self.edits {
             let host = edit.host.name();
             let mut declared = declared_on(&host, plan, &plan.status);
@@ -152,7 +152,8 @@ impl ManagedHosts {
         Ok(())
     }
 
-    /// Returns a line for each thing that stays. An account stays with its files, or a new one could inherit them.
+    /// Deletes unused accounts, and returns a line for each account or path that is kept. An account that still owns
+    /// files is kept, because a new account could otherwise inherit them with its user id.
     pub(super) fn remove_accounts(&self, plan: &Plan<'_>, kept: &[Removal]) -> Result<Vec<String>, Failure> {
         let mut lines = Vec::new();
         for edit in &self.edits {

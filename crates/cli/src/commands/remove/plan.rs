@@ -48,7 +48,8 @@ impl<'a> Plan<'a> {
                 plan.check_idle(name, service)?;
                 effects.extend(plan.effects_of(name, service));
             } else if let Err(unknown) = context.client.status(Some(name)).await {
-                // The fleet still knows a removed service. After the loss of its log, only a host's notice names it.
+                // The fleet normally remembers a removed service. If the Raft log was lost, the only trace of the
+                // service is a host's notice about its leftovers.
                 if !plan.has_notice(&plan.status, name) {
                     let next = Some("list the services: `deployinator status`".to_owned());
                     return Err(Failure { next, ..unknown.into() });
@@ -75,7 +76,7 @@ impl<'a> Plan<'a> {
         Ok(plan)
     }
 
-    /// Such as "blog from h1".
+    /// Describes the removal for messages, such as "blog from h1".
     pub(super) fn subject(&self) -> String {
         let hosts = &self.args.filter.hosts;
         let scope = if hosts.is_empty() { "the fleet".to_owned() } else { join(hosts) };
@@ -117,7 +118,7 @@ impl<'a> Plan<'a> {
         })
     }
 
-    /// For a fleet whose files this machine does not manage.
+    /// Fails if a selected host still declares a service. Used if this machine does not manage the hosts' files.
     pub(super) fn check_undeclared(&self) -> Result<(), Failure> {
         let Some((service, first)) = self.declarations(&self.status).next() else { return Ok(()) };
         let hosts = self.declarations(&self.status).filter(|(name, _)| *name == service);
@@ -136,7 +137,7 @@ impl<'a> Plan<'a> {
         Err(Failure::new(Exit::Rejected, text, Some(&next)))
     }
 
-    /// The fleet would check the role only after the services have stopped.
+    /// Checks early that the caller is an admin. The fleet would check that only after the services have stopped.
     async fn check_role(&self, context: &Context) -> Result<(), Failure> {
         let me = context.client.who_am_i().await?;
         let covers = |name: &ServiceName| me.services.is_empty() || me.services.contains(&name.to_string());
@@ -175,7 +176,7 @@ impl<'a> Plan<'a> {
             let mut hosts = self.status.service(partner).into_iter().flat_map(|it| &it.hosts);
             hosts.any(|it| !self.has_service(partner) || !self.has_host(&it.host))
         };
-        let owes_contract = service.database.as_ref().is_some_and(|database| {
+        let has_pending_contract = service.database.as_ref().is_some_and(|database| {
             database.contract.as_ref().is_some_and(|it| it.service == name.as_str())
                 && database.partners.iter().any(stays)
         });
@@ -190,7 +191,7 @@ impl<'a> Plan<'a> {
                 format!("{name} cannot be removed while {} runs on {}", lock.program_name(), lock.host),
                 format!("wait until it has ended: `deployinator status {name}`"),
             ),
-            (None, None) if owes_contract && self.leaves_fleet(name) => (
+            (None, None) if has_pending_contract && self.leaves_fleet(name) => (
                 Rejection::RemovalBeforeContract { service: name.clone() }.to_string(),
                 format!("keep {name} on a host until that has run; see `deployinator schema show {name}`"),
             ),

@@ -1,7 +1,8 @@
-//! `rollback` for fleets below level 4, which lack the call `Revert`.
+//! `rollback` for fleets below level 4, which lack the `Revert` API call.
 //!
 //! The CLI rebuilds each service's state from its status and history, and runs the fleet's planning code on it. It then
-//! sends the plan as `Rollback` or as a marked push, and the quarantine as a second request.
+//! sends the plan as a `Rollback` call, or as a push whose reason marks it as a rollback. A quarantine may need a
+//! second request.
 
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ use api::{
 use model::{
     Release, Role, RolloutId, ServiceName,
     fleet::{
-        Downtime, Gating, Halt, Halting, MigrationState, Migrations, Operator, Outcome, Provenance,
+        Downtime, Gating, Halt, HaltedPhase, MigrationState, Migrations, Operator, Outcome, Provenance,
         Quarantine, Revert, RevertInput, Rollout, RolloutKind, RolloutPhase, Service,
     },
     policy::MigratePer,
@@ -26,7 +27,7 @@ use model::{
 use super::Snapshot;
 use crate::{
     commands::{
-        Context, basis, quarantine,
+        Context, precondition, quarantine,
         shared::{fleet_level, lookup},
     },
     failure::Failure,
@@ -40,7 +41,8 @@ pub(super) fn plan(snapshot: &Snapshot, request: &RevertRequest) -> Result<Vec<R
     if !request.also.is_empty() {
         fleet_level::check(&snapshot.status, "a rollback of several services")?;
     }
-    let (first, absent) = (&snapshot.services[0].0, v1::ServiceStatus::default());
+    let first = &snapshot.services[0].0;
+    let absent = v1::ServiceStatus::default();
     let status = |name: &ServiceName| snapshot.status.service(name.as_str()).unwrap_or(&absent);
     let services: Vec<_> =
         snapshot.services.iter().map(|(name, history)| (name, service(status(name), history))).collect();
@@ -50,9 +52,9 @@ pub(super) fn plan(snapshot: &Snapshot, request: &RevertRequest) -> Result<Vec<R
     let plans = request.plan(&inputs).map_err(|why| Failure {
         exit: Exit::Rejected,
         text: format!("roll back {first}: {why}"),
-        next: refusal::next_of(&refusal::refused_for_service(first, &why)),
+        next: refusal::hint_of(&refusal::refused_for_service(first, &why)),
     })?;
-    Ok(plans.iter().map(|plan| RevertPlan::of(&request, plan)).collect())
+    Ok(plans.iter().map(|plan| RevertPlan::from_plan(&request, plan)).collect())
 }
 
 pub(super) async fn send(
@@ -65,7 +67,8 @@ pub(super) async fn send(
         check_may_quarantine(context).await?;
     }
     let mut moving: Vec<_> = plans.iter().filter(|plan| plan.action() != RevertAction::Nothing).collect();
-    // Only a service whose hosts have changed gets a rollback that can be followed.
+    // The first service is the one that is followed. Aborting a rollout that has changed no host starts no rollback
+    // to follow, so sort such services last.
     moving.sort_by_key(|plan| {
         plan.action() == RevertAction::Abort && active(snapshot, plan).is_some_and(|active| active.waves == 0)
     });
@@ -74,8 +77,9 @@ pub(super) async fn send(
         return add_quarantines(context, request, plans).await.map(|()| RevertResponse::default());
     };
     let service = first.service.parse().map_err(|error| lookup::invalid_id(&error))?;
-    let (by, basis, is_atomic) =
-        (operator(request.by.as_ref()), basis(&snapshot.status, &service), is_atomic(snapshot, plans));
+    let by = operator(request.by.as_ref());
+    let basis = precondition(&snapshot.status, &service);
+    let is_atomic = is_atomic(snapshot, plans);
     let started = match (first.action(), &first.to) {
         _ if is_atomic => context.client.rollback_and_quarantine(&service, by, basis).await?,
         (RevertAction::Join, to) => PushResponse {
@@ -85,7 +89,7 @@ pub(super) async fn send(
             ..PushResponse::default()
         },
         (RevertAction::RollBack | RevertAction::Deploy, Some(to))
-            if 1 < moving.len() || !is_default(snapshot, first) =>
+            if moving.len() > 1 || !is_default(snapshot, first) =>
         {
             let why = if by.reason.is_empty() { String::new() } else { format!(": {}", by.reason) };
             let by = Operator { reason: format!("{}{}{why}", Operator::LEGACY_ROLLBACK_PREFIX, to.id), ..by };
@@ -114,9 +118,9 @@ fn active<'a>(snapshot: &'a Snapshot, plan: &RevertPlan) -> Option<&'a v1::Rollo
 /// Whether the call `Rollback` would choose the plan's target.
 fn is_default(snapshot: &Snapshot, plan: &RevertPlan) -> bool {
     let history = snapshot.services.iter().find(|(name, _)| name.as_str() == plan.service);
-    snapshot.status.service(&plan.service).zip(history).is_some_and(|(now, (_, history))| {
-        now.active.is_none()
-            && service(now, history).legacy_rollback_target().map(|to| to.id.as_str())
+    snapshot.status.service(&plan.service).zip(history).is_some_and(|(service_status, (_, history))| {
+        service_status.active.is_none()
+            && service(service_status, history).legacy_rollback_target().map(|to| to.id.as_str())
                 == plan.to.as_ref().map(|to| &*to.id)
     })
 }
@@ -124,9 +128,10 @@ fn is_default(snapshot: &Snapshot, plan: &RevertPlan) -> bool {
 /// Whether the call `RollbackAndQuarantine` does all that is planned.
 fn is_atomic(snapshot: &Snapshot, plans: &[RevertPlan]) -> bool {
     let [plan @ RevertPlan { quarantine: Some(bad), .. }] = plans else { return false };
-    let completed = snapshot.status.service(&plan.service).and_then(|now| now.completed.as_ref());
+    let completed =
+        snapshot.status.service(&plan.service).and_then(|service_status| service_status.completed.as_ref());
     match plan.action() {
-        RevertAction::Abort => active(snapshot, plan).is_some_and(|active| 0 < active.waves),
+        RevertAction::Abort => active(snapshot, plan).is_some_and(|active| active.waves > 0),
         _ => is_default(snapshot, plan) && completed.is_some_and(|current| current.id == *bad),
     }
 }
@@ -137,7 +142,8 @@ pub(super) fn quarantines_afterwards(snapshot: &Snapshot, plans: &[RevertPlan]) 
         && !is_atomic(snapshot, plans)
 }
 
-/// A deployer may roll back, so the fleet would refuse only the second of two requests.
+/// Checks the caller's role in advance. A deployer may roll back but not quarantine, so the fleet would otherwise
+/// perform the rollback and then refuse the quarantine.
 async fn check_may_quarantine(context: &Context) -> Result<(), Failure> {
     let caller = context.client.who_am_i().await?;
     if [Role::Operator, Role::Admin].iter().any(|role| role.as_str() == caller.role) {
@@ -177,7 +183,8 @@ pub(super) async fn finish_quarantine(
     rollback: Result<u8, Failure>,
 ) -> Result<u8, Failure> {
     let command = |plan: &RevertPlan| {
-        let (service, release) = (&plan.service, plan.quarantine.as_ref()?);
+        let service = &plan.service;
+        let release = plan.quarantine.as_ref()?;
         Some(format!("`deployinator quarantine add {release} --service {service} --reason WHY`"))
     };
     let commands = plans.iter().filter_map(command).collect::<Vec<_>>().join(" and ");
@@ -223,23 +230,27 @@ async fn push(
 
 /// Whether the rollout is a push that is not marked as a rollback.
 pub(super) fn is_push(wire: &v1::Rollout) -> bool {
-    wire.kind() == v1::RolloutKind::Push && rollout(wire).is_none_or(|rollout| !rollout.goes_back())
+    wire.kind() == v1::RolloutKind::Push && rollout(wire).is_none_or(|rollout| !rollout.is_rollback())
 }
 
-fn input<'a>(name: &'a ServiceName, service: &'a Service, now: &v1::ServiceStatus) -> RevertInput<'a> {
-    let hosts = now.hosts.iter().filter(|host| host.parked.is_none() && host.excluded.is_none());
+fn input<'a>(
+    name: &'a ServiceName,
+    service: &'a Service,
+    service_status: &v1::ServiceStatus,
+) -> RevertInput<'a> {
+    let hosts = service_status.hosts.iter().filter(|host| host.parked.is_none() && host.excluded.is_none());
     let running =
         hosts.flat_map(|host| host.current.iter().chain(host.change.iter().flat_map(|change| &change.to)));
-    let (is_gated, is_held) = now.active.as_ref().map_or((false, false), |active| {
-        let holds = || now.holds.iter().filter(|hold| hold.rollout == Some(active.id));
+    let (is_gated, is_held) = service_status.active.as_ref().map_or((false, false), |active| {
+        let holds = || service_status.holds.iter().filter(|hold| hold.rollout == Some(active.id));
         let is_at_gate = holds().any(|hold| hold.gate.is_some() && hold.name != "alarm_watch");
         // A closed gate has no hold yet while hosts fetch the release, or just after a leader change.
         let will_hold = |gate: &v1::GateStatus| {
             matches!(gate.at(), GatePoint::Start | GatePoint::Unspecified)
                 && matches!(gate.state(), GateState::Closed | GateState::Firing)
         };
-        // Only the gates of another service keep a staged rollout waiting for that service.
-        let is_before_gate = active.phase_word() == RolloutWord::Staging
+        // A staging rollout has the hold `other_service` only if that other service waits at a gate.
+        let is_before_gate = active.phase_kind() == RolloutWord::Staging
             && (active.gates.iter().any(will_hold) || holds().any(|hold| hold.name == "other_service"));
         let is_untouched = active.waves == 0 && !active.downtime.is_some_and(|downtime| downtime.stopped);
         (is_at_gate || !active.gates.is_empty(), is_untouched && (is_at_gate || is_before_gate))
@@ -254,22 +265,23 @@ fn input<'a>(name: &'a ServiceName, service: &'a Service, now: &v1::ServiceStatu
 }
 
 /// Rebuilds the parts of a service's state that a plan depends on.
-fn service(now: &v1::ServiceStatus, history: &v1::HistoryResponse) -> Service {
+fn service(service_status: &v1::ServiceStatus, history: &v1::HistoryResponse) -> Service {
     let id = |open: &Option<v1::Rollout>| open.as_ref().map(|rollout| RolloutId(rollout.id));
-    let rollouts = history.rollouts.iter().chain(&now.active).chain(&now.next).filter_map(rollout);
-    let quarantined = now.quarantine.iter().filter_map(|entry| entry.release.parse().ok());
+    let rollouts =
+        history.rollouts.iter().chain(&service_status.active).chain(&service_status.next).filter_map(rollout);
+    let quarantined = service_status.quarantine.iter().filter_map(|entry| entry.release.parse().ok());
     let mut service = Service {
         rollouts: rollouts.map(|rollout| (rollout.id, Arc::new(rollout))).collect(),
-        active: id(&now.active),
-        next: id(&now.next),
+        active: id(&service_status.active),
+        next: id(&service_status.next),
         quarantine: quarantined
             .map(|release| (release, Quarantine { rollout: None, reason: String::new() }))
             .collect(),
-        mixed: now.mixed,
+        mixed: service_status.mixed,
         ..Service::default()
     };
-    service.policy.downtime = now.effective_policy().downtime;
-    if let Some(database) = &now.database {
+    service.policy.downtime = service_status.effective_policy().downtime;
+    if let Some(database) = &service_status.database {
         (service.database.floor.generation, service.database.floor.backup) =
             (database.floor, database.floor_backup.clone());
         service.database.partners = database.partners.iter().filter_map(|name| name.parse().ok()).collect();
@@ -277,17 +289,18 @@ fn service(now: &v1::ServiceStatus, history: &v1::HistoryResponse) -> Service {
     service.completed.extend(service.rollouts.values().next().and_then(|oldest| oldest.before.clone()));
     for rollout in service.rollouts.values() {
         for release in rollout.target.iter().chain(&rollout.before) {
-            service
-                .migrations
-                .extend(migration(now, release).map(|record| (release.id.clone(), Arc::new(record))));
+            service.migrations.extend(
+                migration(service_status, release).map(|record| (release.id.clone(), Arc::new(record))),
+            );
         }
     }
     let completions = service
         .rollouts
         .values()
         .filter(|rollout| rollout.outcome() == Some(&Outcome::Completed) && !rollout.is_undo());
-    for target in
-        completions.filter_map(|rollout| rollout.target.clone()).chain(release(now.completed.as_ref()))
+    for target in completions
+        .filter_map(|rollout| rollout.target.clone())
+        .chain(release(service_status.completed.as_ref()))
     {
         service.completed.retain(|known| known.id != target.id);
         service.completed.push(target);
@@ -296,17 +309,24 @@ fn service(now: &v1::ServiceStatus, history: &v1::HistoryResponse) -> Service {
     service
 }
 
-fn migration(now: &v1::ServiceStatus, release: &Release) -> Option<Migrations> {
+fn migration(service_status: &v1::ServiceStatus, release: &Release) -> Option<Migrations> {
     // The plan shows only the kind of each state.
-    let (host, reason, tail) = ("unknown".parse().ok()?, String::new(), "".into());
-    let fleet = match now.migrations.iter().find(|known| known.release == release.id.as_str())?.word() {
+    let host = "unknown".parse().ok()?;
+    let reason = String::new();
+    let tail = "".into();
+    let fleet = match service_status
+        .migrations
+        .iter()
+        .find(|known| known.release == release.id.as_str())?
+        .state_kind()
+    {
         MigrationWord::Succeeded => MigrationState::Succeeded,
         MigrationWord::Failed => MigrationState::Failed { reason, tail },
         MigrationWord::Unknown => MigrationState::Unknown { host, reason, tail },
         MigrationWord::Running => MigrationState::Running { host, started: true },
         _ => return None,
     };
-    Some(Migrations { fleet, ..Migrations::of_release(release, MigratePer::Fleet) })
+    Some(Migrations { fleet, ..Migrations::for_release(release, MigratePer::Fleet) })
 }
 
 fn release(wire: Option<&v1::Release>) -> Option<Release> {
@@ -329,20 +349,21 @@ fn rollout(wire: &v1::Rollout) -> Option<Rollout> {
         before: release(wire.before.as_ref()),
         kind: match wire.kind() {
             v1::RolloutKind::RollbackOf => {
-                RolloutKind::RollbackOf { rollout: wire.followed(), aborted: wire.aborted }
+                RolloutKind::RollbackOf { rollout: wire.watched_id(), aborted: wire.aborted }
             }
             v1::RolloutKind::Rollback => RolloutKind::Rollback,
             v1::RolloutKind::Restart => RolloutKind::Restart,
             _ => RolloutKind::Push,
         },
         by: operator(wire.by.as_ref()),
-        phase: match (wire.exit_code(), wire.phase_word()) {
+        phase: match (wire.exit_code(), wire.phase_kind()) {
             (Some(0), _) => ended(Outcome::Completed),
             (Some(1), _) => ended(Outcome::Failed),
             (Some(_), _) => ended(Outcome::RollbackFailed),
-            (None, RolloutWord::Halted) => {
-                RolloutPhase::Halted { during: Halting::Staging, why: Halt::NotStaged { hosts: Vec::new() } }
-            }
+            (None, RolloutWord::Halted) => RolloutPhase::Halted {
+                during: HaltedPhase::Staging,
+                why: Halt::NotStaged { hosts: Vec::new() },
+            },
             (None, _) => RolloutPhase::Rolling,
         },
         paused: wire.paused.as_ref().map(|by| operator(Some(by))),

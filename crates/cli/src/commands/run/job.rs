@@ -28,7 +28,7 @@ use crate::{
     render,
 };
 
-/// How long to wait for the fleet to learn a result that the host has already shown.
+/// How long to wait for the fleet to record a result that the CLI has already received from the host.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) async fn run(context: &mut Context, job: &JobName, args: &Run) -> Result<u8, Failure> {
@@ -48,12 +48,12 @@ pub(super) async fn run(context: &mut Context, job: &JobName, args: &Run) -> Res
     };
     let run = GrantedRun { client: context.client.clone(), service, job, id };
     tokio::select! {
-        result = run.attend(context, args.detach) => result,
-        () = interrupted => Err(run.left(Exit::Interrupted, "interrupted; the job keeps running")),
+        result = run.follow(context, args.detach) => result,
+        () = interrupted => Err(run.unfinished_error(Exit::Interrupted, "interrupted; the job keeps running")),
     }
 }
 
-/// The fleet refuses with a text only, whose wording is fixed by the fleet level.
+/// Adds advice to a refusal. The refusal has no error code, so this matches its text, which is fixed per fleet level.
 async fn explain_refusal(
     client: &Client,
     service: &ServiceName,
@@ -89,8 +89,8 @@ async fn find_service(context: &Context, job: &JobName, args: &Run) -> Result<Se
     fleet_level::check_at_least(LEVEL_5, &status, "run --job")?;
     // Another application may have a job of the same name.
     if named.is_some() || !application::project_services()?.is_empty() {
-        let own = context.services(named).await?;
-        status.services.retain(|it| own.iter().any(|name| name.as_str() == it.service));
+        let selected = context.services(named).await?;
+        status.services.retain(|it| selected.iter().any(|name| name.as_str() == it.service));
     }
     let owners = status.services.iter().filter(|it| it.job(job.as_str()).is_some());
     let mut owners: Vec<ServiceName> = owners.filter_map(|it| it.service.parse().ok()).collect();
@@ -114,7 +114,7 @@ struct GrantedRun<'a> {
 }
 
 impl GrantedRun<'_> {
-    async fn attend(&self, context: &mut Context, detach: bool) -> Result<u8, Failure> {
+    async fn follow(&self, context: &mut Context, detach: bool) -> Result<u8, Failure> {
         let found = loop {
             let has_ended = self.lock(&self.wait_for(|lock| lock.started).await?).is_none();
             match self.find_on_host().await {
@@ -122,7 +122,7 @@ impl GrantedRun<'_> {
                 found => break found,
             }
         };
-        let seen = match found {
+        let outcome = match found {
             Ok(Some((_, status))) if detach => {
                 context.printer.run_detached(&status);
                 return Ok(0);
@@ -131,15 +131,14 @@ impl GrantedRun<'_> {
             Ok(None) => return self.fleet_result().await,
             Err(failure) => Err(failure),
         };
-        match seen {
+        match outcome {
             Ok(status) => {
                 // Until the lock is free, a script's next `run --job` would be refused.
                 let _ = timeout(REPORT_TIMEOUT, self.wait_for(|_| false)).await;
                 run_console::exit_code(&status)
             }
-            Err(failure) if detach || failure.exit == Exit::Failed => {
-                Err(self.left(Exit::Unavailable, &format!("{}; the job may be running", failure.text)))
-            }
+            Err(failure) if detach || failure.exit == Exit::Failed => Err(self
+                .unfinished_error(Exit::Unavailable, &format!("{}; the job may be running", failure.text))),
             Err(failure) => {
                 render::warn(&format!("{}; waiting for the job's result without its output", failure.text));
                 self.fleet_result().await
@@ -158,14 +157,14 @@ impl GrantedRun<'_> {
     async fn print_output(&self, host: &Client) -> Result<v1::RunStatus, Failure> {
         let request =
             v1::ReadRunRequest { service: self.service.to_string(), run: self.id.clone(), follow: true };
-        run_console::print_while_read(&mut host.read_run(request).await?, &self.service).await
+        run_console::print_until_closed(&mut host.read_run(request).await?, &self.service).await
     }
 
-    /// The fleet knows whether the command failed, but not its exit code.
+    /// Waits for the result in the fleet's status, which records whether the command failed, but not its exit code.
     async fn fleet_result(&self) -> Result<u8, Failure> {
         let service = self.wait_for(|_| false).await?;
         let Some(result) = self.result(&service) else {
-            return Err(self.left(Exit::Unavailable, "the fleet no longer has the run's result"));
+            return Err(self.unfinished_error(Exit::Unavailable, "the fleet no longer has the run's result"));
         };
         let exit = match result.outcome() {
             JobOutcome::Succeeded => return Ok(0),
@@ -182,11 +181,11 @@ impl GrantedRun<'_> {
 
     /// Polls until the run's lock meets the condition, or is gone. Fails if the command will never start.
     async fn wait_for(&self, condition: fn(&v1::JobLock) -> bool) -> Result<v1::ServiceStatus, Failure> {
-        let mut heard = Instant::now();
-        while heard.elapsed() < OUTAGE_TIMEOUT {
+        let mut last_contact = Instant::now();
+        while last_contact.elapsed() < OUTAGE_TIMEOUT {
             let status = match self.client.status(Some(&self.service)).await {
                 Err(error) if !is_transient(&error) => {
-                    return Err(self.left(Exit::Unavailable, &error.to_string()));
+                    return Err(self.unfinished_error(Exit::Unavailable, &error.to_string()));
                 }
                 response => response.ok().filter(|status| !status.stale),
             };
@@ -205,13 +204,15 @@ impl GrantedRun<'_> {
                     return Ok(service);
                 };
                 if service.host(&lock.host).is_some_and(|host| host.silent_ms.is_none()) {
-                    heard = Instant::now();
+                    last_contact = Instant::now();
                 }
             }
             sleep(POLL_INTERVAL).await;
         }
-        Err(self
-            .left(Exit::Unavailable, "the fleet or the job's host does not answer; the job may be running"))
+        Err(self.unfinished_error(
+            Exit::Unavailable,
+            "the fleet or the job's host does not answer; the job may be running",
+        ))
     }
 
     fn lock<'s>(&self, service: &'s v1::ServiceStatus) -> Option<&'s v1::JobLock> {
@@ -222,8 +223,8 @@ impl GrantedRun<'_> {
         service.job(self.job.as_str())?.last.as_ref().filter(|last| last.run == self.id)
     }
 
-    /// The error for leaving before the result is known.
-    fn left(&self, exit: Exit, text: &str) -> Failure {
+    /// The error for when the CLI exits before the job's result is known.
+    fn unfinished_error(&self, exit: Exit, text: &str) -> Failure {
         let Self { id, service, .. } = self;
         let next = format!(
             "follow it: `deployinator runs logs {id} --service {service} --follow`; \

@@ -1,4 +1,4 @@
-//! Gets new values onto enough hosts to survive the loss of one or two.
+//! Copies new secret values to enough hosts to survive the loss of one or two hosts.
 
 use std::time::{Duration, Instant};
 
@@ -10,14 +10,15 @@ use super::describe;
 use crate::{commands::Context, failure::Failure};
 
 const REQUIRED_COPIES: usize = 3;
-/// This machine may be unable to reach most hosts. They then fetch from those that it has reached.
+/// The maximum number of hosts to try, because this machine may be unable to reach most of them. The other hosts
+/// fetch the values from the hosts that were reached.
 const MAX_TRIED: usize = 12;
 const WAIT_LIMIT: Duration = Duration::from_secs(45);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Three, or all granted hosts that are neither silent nor excluded.
-fn required(listed: &v1::ServiceSecrets) -> usize {
-    listed
+/// [`REQUIRED_COPIES`], or fewer if the service has fewer granted hosts that are neither silent nor excluded.
+fn required_copies(secrets: &v1::ServiceSecrets) -> usize {
+    secrets
         .hosts
         .iter()
         .filter(|it| it.granted && !it.silent && !it.excluded)
@@ -25,21 +26,23 @@ fn required(listed: &v1::ServiceSecrets) -> usize {
         .clamp(1, REQUIRED_COPIES)
 }
 
-/// Sends the values directly to granted hosts. Returns whether enough have them; fails if none has, or if one refuses.
+/// Sends the values directly to granted hosts, and returns whether enough hosts have stored them. Fails if no host has
+/// stored them, or if a host refuses them.
 pub(super) async fn send(
     context: &Context,
     service: &ServiceName,
-    listed: &v1::ServiceSecrets,
+    secrets: &v1::ServiceSecrets,
     values: &[v1::SecretValue],
 ) -> Result<bool, Failure> {
     let connected = context.client.who_am_i().await?.answered_by;
-    let mut hosts: Vec<&v1::SecretHost> = listed.hosts.iter().filter(|it| it.granted).collect();
+    let mut hosts: Vec<&v1::SecretHost> = secrets.hosts.iter().filter(|it| it.granted).collect();
     hosts.sort_by_key(|it| (it.silent, it.excluded, it.host != connected));
     let mut hosts =
         hosts.into_iter().filter_map(|it| it.host.parse().ok().zip(it.address.parse().ok())).take(MAX_TRIED);
-    let (mut copies, mut failure) = (0, None);
+    let mut copies = 0;
+    let mut failure = None;
     loop {
-        let next: Vec<_> = hosts.by_ref().take(required(listed) - copies).collect();
+        let next: Vec<_> = hosts.by_ref().take(required_copies(secrets) - copies).collect();
         if next.is_empty() {
             break;
         }
@@ -55,7 +58,7 @@ pub(super) async fn send(
         }
     }
     match failure {
-        _ if 0 < copies => Ok(required(listed) <= copies),
+        _ if copies > 0 => Ok(required_copies(secrets) <= copies),
         Some(error) => {
             let next = format!(
                 "agents do not relay secrets: give the address of a granted host of {service} with --agent"
@@ -92,11 +95,11 @@ pub(super) async fn wait(context: &mut Context, service: &ServiceName) -> Result
     context.printer.progress(&format!("waiting for more hosts of {service} to get the values"));
     let began = Instant::now();
     loop {
-        let listed = describe(context, service).await.unwrap_or_default();
-        if required(&listed) <= listed.hosts.iter().filter(|it| it.complete && !it.silent).count() {
+        let secrets = describe(context, service).await.unwrap_or_default();
+        if required_copies(&secrets) <= secrets.hosts.iter().filter(|it| it.complete && !it.silent).count() {
             return Ok(());
         }
-        if WAIT_LIMIT < began.elapsed() {
+        if began.elapsed() > WAIT_LIMIT {
             let text = format!("the change was accepted, but too few hosts of {service} have the values");
             let next =
                 format!("keep your copy, and see why: `deployinator secrets list --service {service}`");

@@ -14,7 +14,7 @@ pub(super) struct Parsed {
     pub(super) values: BTreeMap<String, String>,
     pub(super) warnings: Vec<String>,
     /// A value may not be what its author meant.
-    pub(super) is_doubtful: bool,
+    pub(super) is_ambiguous: bool,
 }
 
 /// A remark about one value.
@@ -29,7 +29,7 @@ enum Note {
 }
 
 impl Note {
-    fn is_doubt(self) -> bool {
+    fn is_ambiguous(self) -> bool {
         matches!(self, Self::Reference | Self::UnknownEscape | Self::DoubleBackslash)
     }
 
@@ -70,10 +70,10 @@ pub(super) fn parse(text: &str) -> Result<Parsed, String> {
     let mut counted = 0;
     while !rest.is_empty() {
         let position = text.len() - rest.len();
-        let passed = &text[counted..position];
-        line += passed.matches(['\n', '\r']).count();
+        let consumed = &text[counted..position];
+        line += consumed.matches(['\n', '\r']).count();
         counted = position;
-        let gap = &passed[passed.trim_end().len()..];
+        let gap = &consumed[consumed.trim_end().len()..];
         if gap.contains('\r') && !gap.contains('\n') {
             parsed.warnings.push(format!(
                 "line {line}: a carriage return starts it; 0.4.0 read it as part of the line before"
@@ -86,7 +86,7 @@ pub(super) fn parse(text: &str) -> Result<Parsed, String> {
             let (name, value, after) =
                 variable(rest, &mut notes).map_err(|problem| format!("line {line}: {problem}"))?;
             notes.extend(parsed.values.insert(name.to_owned(), value).map(|_| Note::Repeated));
-            parsed.is_doubtful |= notes.iter().any(|note| note.is_doubt());
+            parsed.is_ambiguous |= notes.iter().any(|note| note.is_ambiguous());
             parsed.warnings.extend(notes.iter().map(|note| format!("line {line}: {name} {}", note.text())));
             rest = after;
         }
@@ -118,9 +118,10 @@ fn variable<'t>(text: &'t str, notes: &mut BTreeSet<Note>) -> Result<(&'t str, S
         .ok_or("it has no `=`. Write NAME=VALUE, and put a value of several lines in quotes")?;
     let raw = &text[name.len() + 1..];
     let name = name.strip_prefix("export").filter(|it| it.starts_with([' ', '\t'])).unwrap_or(name).trim();
-    // The last line of unquoted base64 looks like a variable, and names are not kept secret.
+    // The last line of unquoted base64 looks like `NAME=`. Accepting it would leak a part of the secret, because
+    // variable names are not kept secret.
     let is_random =
-        12 <= name.len() && !name.contains('_') && name != name.to_uppercase() && name != name.to_lowercase();
+        name.len() >= 12 && !name.contains('_') && name != name.to_uppercase() && name != name.to_lowercase();
     let value = split_line(raw).0.trim();
     if value == "=" || (value.is_empty() && is_random) {
         return Err("it looks like the end of a base64 value. Put a value of several lines in quotes".into());
@@ -162,7 +163,7 @@ fn is_expansion(after: &str) -> bool {
     after.starts_with(|next: char| next.is_ascii_alphabetic() || "_{($".contains(next))
 }
 
-/// The following lines, if the rest of this one has at most a comment.
+/// Returns the text after the current line, provided that the rest of the line is blank or a comment.
 fn next_lines(text: &str) -> Option<&str> {
     let (after, rest) = split_line(text);
     (after.trim().is_empty() || after.trim_start().starts_with('#')).then_some(rest)
@@ -186,7 +187,7 @@ fn quoted<'t>(
                 value.push('\'');
                 characters = rest.chars();
             }
-            // Compose has 'it\'s', but 'C:\' ends with a backslash.
+            // In Compose's 'it\'s', the backslash escapes the quote. In 'C:\' it does not, because the line ends there.
             ('\'', '\'') if value.ends_with('\\') && next_lines(rest).is_none() => {
                 value.pop();
                 value.push('\'');
@@ -263,7 +264,7 @@ mod tests {
 
     #[test]
     fn escapes_are_parsed_and_ambiguous_values_warn() {
-        for (text, value, warning, is_doubtful) in [
+        for (text, value, warning, is_ambiguous) in [
             (r#"A="wow\!\`\t""#, "wow!`\t", "0.4.0", false),
             (r"export A='it'\''s\'\'''", r"it's\'", "", false),
             (r"A='it\'s'", "it's", "", false),
@@ -280,7 +281,7 @@ mod tests {
         ] {
             let parsed = parse(text).unwrap();
             assert_eq!(parsed.values["A"], value, "{text}");
-            assert_eq!(parsed.is_doubtful, is_doubtful, "{text}");
+            assert_eq!(parsed.is_ambiguous, is_ambiguous, "{text}");
             assert_eq!(parsed.warnings.is_empty(), warning.is_empty(), "{text}");
             assert!(parsed.warnings.concat().contains(warning), "{text}");
         }

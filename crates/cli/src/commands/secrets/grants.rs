@@ -15,25 +15,25 @@ use crate::{
     render::{self, Done},
 };
 
-/// Grants a service's first secrets to its present hosts, and returns its names and grants.
+/// If the service does not use secrets yet, grants them to its current hosts. Returns its secret names and grants.
 pub(super) async fn grant_first_hosts(
     context: &mut Context,
     service: &ServiceName,
     by: Option<v1::Operator>,
 ) -> Result<v1::ServiceSecrets, Failure> {
-    let listed = describe(context, service).await?;
+    let secrets = describe(context, service).await?;
     let hosts: Vec<String> =
-        listed.hosts.iter().filter(|it| !it.granted && !it.excluded).map(|it| it.host.clone()).collect();
+        secrets.hosts.iter().filter(|it| !it.granted && !it.excluded).map(|it| it.host.clone()).collect();
     if hosts.is_empty() {
-        return Ok(listed);
+        return Ok(secrets);
     }
-    if listed.in_use {
+    if secrets.in_use {
         render::warn(&format!(
             "{} may not have the secrets of {service}, which blocks its rollouts. If you trust a host: `deployinator secrets grant {} --service {service}`",
             list(&hosts),
             hosts[0]
         ));
-        return Ok(listed);
+        return Ok(secrets);
     }
     let request = v1::GrantSecretsRequest {
         service: service.to_string(),
@@ -55,19 +55,21 @@ pub(super) async fn offer_future_hosts(
     services: &[ServiceName],
     by: Option<v1::Operator>,
 ) -> Result<(), Failure> {
-    let mut first = Vec::new();
+    let mut without_secrets = Vec::new();
     for service in services {
-        let listed = describe(context, service).await?;
-        if listed.secrets.is_empty() && !listed.future_hosts {
-            first.push(service.as_str());
+        let secrets = describe(context, service).await?;
+        if secrets.secrets.is_empty() && !secrets.future_hosts {
+            without_secrets.push(service.as_str());
         }
     }
-    if first.is_empty() || !context.client.status(None).await?.dynamic_inventory {
+    if without_secrets.is_empty() || !context.client.status(None).await?.dynamic_inventory {
         return Ok(());
     }
-    let names = list(&first);
-    let command =
-        format!("deployinator secrets grant --future-hosts --service {}", first.join(" --service "));
+    let names = list(&without_secrets);
+    let command = format!(
+        "deployinator secrets grant --future-hosts --service {}",
+        without_secrets.join(" --service ")
+    );
     render::warn(&format!(
         "hosts that join later, as in Auto Scaling, get no secrets of {names} and cannot serve. Once all hosts are replaced, the \
          values are lost. If you trust every host of the fleet, now and later: `{command}`"
@@ -79,7 +81,7 @@ pub(super) async fn offer_future_hosts(
         render::warn("the answer was not yes, so future hosts get no secrets");
         return Ok(());
     }
-    for service in first {
+    for service in without_secrets {
         let request = v1::GrantSecretsRequest {
             service: service.to_owned(),
             by: by.clone(),
@@ -94,35 +96,38 @@ pub(super) async fn offer_future_hosts(
 
 pub(super) async fn change(context: &mut Context, args: SecretsGrant, revoke: bool) -> Result<u8, Failure> {
     let SecretsGrant { hosts, future_hosts, target } = args;
-    let (names, by) = (services(context, target.of, true).await?, operator(target.by));
-    let mut listed = Vec::new();
+    let names = services(context, target.of, true).await?;
+    let by = operator(target.by);
+    let mut secrets = Vec::new();
     for name in &names {
-        listed.push(describe(context, name).await?);
+        secrets.push(describe(context, name).await?);
     }
     let runs =
         |service: &v1::ServiceSecrets, host: &HostId| service.hosts.iter().any(|it| it.host == host.as_str());
-    if let Some(host) = hosts.iter().find(|host| !listed.iter().any(|service| runs(service, host))) {
+    if let Some(host) = hosts.iter().find(|host| !secrets.iter().any(|service| runs(service, host))) {
         let text = format!("{host} is not a host of {}", list(&names));
         return Err(Failure::new(Exit::Rejected, text, Some("list the hosts: `deployinator hosts list`")));
     }
-    let (mut lines, mut revision) = (Vec::new(), Revision::default());
-    for service in &listed {
-        let own: Vec<String> =
+    let mut lines = Vec::new();
+    let mut revision = Revision::default();
+    for service in &secrets {
+        let service_hosts: Vec<String> =
             hosts.iter().filter(|host| runs(service, host)).map(ToString::to_string).collect();
-        if own.is_empty() && !future_hosts {
+        if service_hosts.is_empty() && !future_hosts {
             continue;
         }
-        let whom = list(own.iter().map(String::as_str).chain(future_hosts.then_some("all future hosts")));
+        let grantees =
+            list(service_hosts.iter().map(String::as_str).chain(future_hosts.then_some("all future hosts")));
         let request = v1::GrantSecretsRequest {
             service: service.service.clone(),
             by: Some(by.clone().into()),
-            hosts: own,
+            hosts: service_hosts,
             future_hosts,
             revoke,
         };
         revision = context.client.operate(Operation::GrantSecrets(request)).await?;
         lines.push(format!(
-            "{whom} may {} the secrets of {}",
+            "{grantees} may {} the secrets of {}",
             if revoke { "no longer get" } else { "have" },
             service.service
         ));
@@ -139,7 +144,7 @@ pub(super) async fn change(context: &mut Context, args: SecretsGrant, revoke: bo
                 .retain(|(host, service)| !hosts.contains(host) || !names.contains(service));
             setup.save()?;
         }
-        lines.extend(hosts.iter().flat_map(|host| to_rotate(&listed, host)));
+        lines.extend(hosts.iter().flat_map(|host| to_rotate(&secrets, host)));
         lines.extend(
             hosts
                 .first()

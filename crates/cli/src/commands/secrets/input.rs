@@ -49,7 +49,7 @@ pub(super) fn value(name: &str) -> Result<BTreeMap<String, String>, Failure> {
     };
     let value = text.strip_suffix("\r\n").or_else(|| text.strip_suffix('\n')).unwrap_or(&text);
     if value.is_empty() {
-        // A failed command in a pipe writes nothing.
+        // Empty input usually means that an earlier command in the pipeline has failed.
         return Err(failed(
             "it is empty",
             "nothing was changed. To set an empty value, import the line NAME=",
@@ -82,16 +82,16 @@ pub(super) fn file(path: &Path) -> Result<BTreeMap<String, String>, Failure> {
     parsed.warnings.iter().for_each(|warning| render::warn(&format!("{source}: {warning}")));
     let has_user =
         confirm::may_ask() || (input::is_stdin(path) && confirm::has_terminal() && !confirm::is_ci());
-    if parsed.is_doubtful && has_user {
+    if parsed.is_ambiguous && has_user {
         confirm::prompt("secrets import")?;
     }
     Ok(parsed.values)
 }
 
 /// Restores the terminal when dropped.
-struct Hidden(Termios);
+struct TerminalGuard(Termios);
 
-impl Drop for Hidden {
+impl Drop for TerminalGuard {
     fn drop(&mut self) {
         // Flushing keeps the rest of a paste from reaching the shell.
         let _ = termios::tcsetattr(io::stdin(), OptionalActions::Flush, &self.0);
@@ -108,16 +108,18 @@ fn prompt(name: &str) -> Result<String, Failure> {
             Some("nothing was changed; you can also pipe the value in"),
         )
     };
-    let broken = |error: rustix::io::Errno| failed(Exit::Rejected, &error.to_string());
-    let hidden = Hidden(termios::tcgetattr(io::stdin()).map_err(broken)?);
-    let mut raw = hidden.0.clone();
+    let terminal_error = |error: rustix::io::Errno| failed(Exit::Rejected, &error.to_string());
+    let guard = TerminalGuard(termios::tcgetattr(io::stdin()).map_err(terminal_error)?);
+    let mut raw = guard.0.clone();
     raw.local_modes.remove(LocalModes::ECHO | LocalModes::ICANON | LocalModes::ISIG);
     (raw.special_codes[SpecialCodeIndex::VMIN], raw.special_codes[SpecialCodeIndex::VTIME]) = (1, 0);
-    termios::tcsetattr(io::stdin(), OptionalActions::Flush, &raw).map_err(broken)?;
+    termios::tcsetattr(io::stdin(), OptionalActions::Flush, &raw).map_err(terminal_error)?;
     let _ = write!(io::stderr(), "value of {name} (hidden): ");
     let read = || {
         let mut byte = [0];
-        rustix::io::read(io::stdin(), &mut byte).map(|count| (count == 1).then_some(byte[0])).map_err(broken)
+        rustix::io::read(io::stdin(), &mut byte)
+            .map(|count| (count == 1).then_some(byte[0]))
+            .map_err(terminal_error)
     };
     let mut line = Vec::new();
     loop {
@@ -131,8 +133,8 @@ fn prompt(name: &str) -> Result<String, Failure> {
     }
     // Further lines of a paste arrive within 0.1 s.
     (raw.special_codes[SpecialCodeIndex::VMIN], raw.special_codes[SpecialCodeIndex::VTIME]) = (0, 1);
-    termios::tcsetattr(io::stdin(), OptionalActions::Now, &raw).map_err(broken)?;
-    if 0 < std::iter::from_fn(|| read().ok().flatten()).filter(|byte| !byte.is_ascii_whitespace()).count() {
+    termios::tcsetattr(io::stdin(), OptionalActions::Now, &raw).map_err(terminal_error)?;
+    if std::iter::from_fn(|| read().ok().flatten()).filter(|byte| !byte.is_ascii_whitespace()).count() > 0 {
         return Err(failed(Exit::Rejected, "the prompt takes only one line"));
     }
     String::from_utf8(line).map_err(|_| failed(Exit::Rejected, "it is not UTF-8"))

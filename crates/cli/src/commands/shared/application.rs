@@ -41,7 +41,7 @@ impl Context {
         Ok(if services.is_empty() { vec![first] } else { services })
     }
 
-    /// Like [`Self::services_where`], for a command that must not guess between several.
+    /// Like [`Self::services_where`], but fails if more than one service qualifies.
     pub(crate) async fn service_where(
         &self,
         named: Option<ServiceName>,
@@ -73,7 +73,7 @@ impl Context {
         .await
     }
 
-    /// Like [`Self::services`], but prefers the services that were deployed together to those in the file.
+    /// Like [`Self::services`], but prefers the services that were deployed together to those in `deployinator.toml`.
     pub(crate) async fn services_to_roll_back(
         &self,
         named: Vec<ServiceName>,
@@ -100,7 +100,8 @@ impl Context {
 
 pub(crate) fn default_services(status: &StatusResponse) -> Result<Vec<ServiceName>, Failure> {
     let only = lookup::only_service(status);
-    // Before 0.5.0, most commands ignored the file. Only a name opts out of that in a fleet with one service.
+    // Before 0.5.0, most commands ignored `deployinator.toml`. In a fleet with one service they still do, unless the
+    // file sets `name`.
     if only.is_ok() && project_name().is_none() {
         return Ok(vec![only?]);
     }
@@ -116,7 +117,8 @@ pub(crate) fn project_services() -> Result<Vec<ServiceName>, Failure> {
     })
 }
 
-/// The name in `./deployinator.toml`. A mistake elsewhere in the file must not switch off [`check_owner`].
+/// The application name in `./deployinator.toml`. Parses leniently, so that a mistake elsewhere in the file does not
+/// switch off [`check_owner`].
 fn project_name() -> Option<String> {
     let text = fs::read_to_string(manifest::FILE).ok()?;
     let (document, errors) = toml::de::DeTable::parse_recoverable(&text);
@@ -135,8 +137,8 @@ pub(crate) fn owners<'a>(status: &'a StatusResponse, name: &ServiceName) -> Vec<
     let targets = in_progress(service).flat_map(|rollout| &rollout.target);
     let releases = service.into_iter().flat_map(|service| &service.completed).chain(targets);
     let removals = status.removals.iter().filter(|removal| removal.service == name.as_str());
-    let of_data = removals.filter_map(|removal| removal.application.as_deref());
-    of_data.chain(releases.filter_map(|release| release.definition.as_ref()?.name.as_deref())).collect()
+    let data_owners = removals.filter_map(|removal| removal.application.as_deref());
+    data_owners.chain(releases.filter_map(|release| release.definition.as_ref()?.name.as_deref())).collect()
 }
 
 /// Refuses services that belong to another application than the one in the current directory.
@@ -148,7 +150,7 @@ pub(crate) fn check_owner(status: &StatusResponse, services: &[ServiceName]) -> 
         let text = format!("{service} belongs to the application {owner}, but this folder has {application}");
         let mut next = format!("if you mean {owner}, run this in its folder, or outside any project");
         if project_services().unwrap_or_default().contains(service) {
-            next = format!("{next}; {}", api::refusal::second_application(service, owner, &application));
+            next = format!("{next}; {}", api::refusal::second_application_hint(service, owner, &application));
         }
         return Err(Failure::new(Exit::Rejected, text, Some(&next)));
     }
@@ -173,7 +175,7 @@ pub(crate) async fn for_each(
     let mut failed: Option<Failure> = None;
     for (at, service) in services.iter().enumerate() {
         match command(service.clone()).await {
-            Ok(own) if code == 0 => code = own,
+            Ok(exit_code) if code == 0 => code = exit_code,
             Ok(_) => (),
             Err(failure) => {
                 let is_refusal = failure.exit == Exit::Rejected && !confirm::is_declined(&failure);
@@ -253,7 +255,7 @@ pub(crate) fn deployed(status: &StatusResponse) -> Option<Vec<ServiceName>> {
     let groups: Vec<(&str, Vec<ServiceName>)> =
         deployed.iter().filter_map(|service| Some((service.service.as_str(), group_of(service)?))).collect();
     let has = |group: &[ServiceName], service: &str| group.iter().any(|name| name.as_str() == service);
-    // A service that newer releases no longer define is left behind on an old one.
+    // A service that newer releases no longer define still runs an old release, so its group is outdated.
     let (dropped, current): (Vec<_>, Vec<_>) = groups.iter().partition(|(service, group)| {
         groups.iter().any(|(other, theirs)| has(group, other) && !has(theirs, service))
     });
@@ -263,11 +265,12 @@ pub(crate) fn deployed(status: &StatusResponse) -> Option<Vec<ServiceName>> {
     })
 }
 
-/// Leaves out the services that their first release has added, unless all are that new.
+/// Leaves out the services that have no earlier release to roll back to, unless none has one.
 pub(crate) fn with_earlier_release(services: Vec<ServiceName>, status: &StatusResponse) -> Vec<ServiceName> {
     let targets =
         || services.iter().filter_map(|name| status.service(name.as_str())?.rollback_target.as_ref());
-    // A service that has quarantined the others' target is not new, and must not be left behind.
+    // A service also lacks a rollback target if it has quarantined the release that the other services roll back to.
+    // Such a service is not new, and must not be left out.
     let mut quarantines =
         services.iter().filter_map(|name| status.service(name.as_str())).flat_map(|it| &it.quarantine);
     if quarantines.any(|it| targets().any(|target| target.id == it.release)) {

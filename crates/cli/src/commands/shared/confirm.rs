@@ -17,9 +17,9 @@ pub(crate) struct Override {
     /// The action: "break the slot of h2 for web".
     pub(crate) action: String,
     /// The current state, as far as it is known.
-    pub(crate) now: Vec<String>,
+    pub(crate) current_state: Vec<String>,
     /// The fact that the operator must check first.
-    pub(crate) assumes: String,
+    pub(crate) assumption: String,
     /// The effect, including the harm if that fact is untrue.
     pub(crate) risk: String,
 }
@@ -27,19 +27,19 @@ pub(crate) struct Override {
 impl Override {
     /// Prints the risk, and prompts unless `confirmed` is set.
     pub(crate) fn confirm(&self, confirmed: bool) -> Result<(), Failure> {
-        let Self { action, now, assumes, risk } = self;
+        let Self { action, current_state, assumption, risk } = self;
         let should_prompt = !confirmed && can_prompt();
         if !confirmed && !should_prompt {
             let text = format!("{action}: confirmation is required, and there is no terminal to ask on");
-            let next = format!("make sure that {assumes}, then add --yes. Effect: {risk}");
+            let next = format!("make sure that {assumption}, then add --yes. Effect: {risk}");
             return Err(Failure::new(Exit::Usage, text, Some(&next)));
         }
         let mut err = std::io::stderr().lock();
         // Write errors are ignored. The override is recorded in the event log regardless.
-        let now = now.iter().map(|line| format!("  now: {line}"));
-        let rest = [format!("  make sure that {assumes}"), format!("  effect: {risk}")];
-        for line in [action.clone()].into_iter().chain(now).chain(rest) {
-            let _ = writeln!(err, "{}", render::format_for_stderr(&model::output::neutral(&line)));
+        let current_state = current_state.iter().map(|line| format!("  now: {line}"));
+        let rest = [format!("  make sure that {assumption}"), format!("  effect: {risk}")];
+        for line in [action.clone()].into_iter().chain(current_state).chain(rest) {
+            let _ = writeln!(err, "{}", render::format_for_stderr(&model::output::sanitize(&line)));
         }
         if should_prompt { prompt(action) } else { Ok(()) }
     }
@@ -55,7 +55,8 @@ pub(crate) fn has_terminal() -> bool {
     std::io::stderr().is_terminal() && File::open(TERMINAL).is_ok()
 }
 
-/// Whether a command that did not always ask may do so. Some CI runners have a terminal.
+/// Whether to show an optional prompt, which older versions did not have and existing scripts do not expect. Never in
+/// CI, where some runners have a terminal.
 pub(crate) fn may_ask() -> bool {
     can_prompt() && !is_ci()
 }

@@ -26,19 +26,20 @@ pub(crate) async fn client_of(fleet: &str, common: &GlobalOptions) -> Result<Cli
     connect(saved, &GlobalOptions { fleet: Some(fleet.to_owned()), tls, ..common.clone() }).await
 }
 
-/// Saves the hosts that the command has seen, if it has used a saved fleet. A failure only loses that update.
+/// If the command used a saved fleet, updates that entry with the hosts that the client has discovered. A failure is
+/// harmless: it only loses this update.
 pub(crate) fn remember_hosts(client: &Client, common: &GlobalOptions) -> Option<()> {
     let current = Some(client.current_hosts()).filter(|hosts| !hosts.is_empty())?;
     let name = saved_fleet_in_use(common).ok()?.filter(|_| common.agents.is_empty())?;
     let fleets = Fleets::for_current_user()?;
-    fleets.add(&name, &fleets.get(&name).ok()?.following(&current)?).ok()
+    fleets.add(&name, &fleets.get(&name).ok()?.with_discovered(&current)?).ok()
 }
 
 /// The name of the saved fleet that these options select, if any.
 pub(crate) fn saved_fleet_in_use(common: &GlobalOptions) -> Result<Option<String>, Failure> {
-    let is_listed = !args::agents_from_env(args::agents_env_var()).unwrap_or_default().is_empty();
+    let has_env_agents = !args::agents_from_env(args::agents_env_var()).unwrap_or_default().is_empty();
     match (&common.fleet, Fleets::for_current_user()) {
-        (None, Some(fleets)) if common.agents.is_empty() && !is_listed => fleets.default_name(),
+        (None, Some(fleets)) if common.agents.is_empty() && !has_env_agents => fleets.default_name(),
         (named, _) => Ok(named.clone()),
     }
 }
@@ -46,11 +47,11 @@ pub(crate) fn saved_fleet_in_use(common: &GlobalOptions) -> Result<Option<String
 async fn connect(fleet: SavedFleet, common: &GlobalOptions) -> Result<Client, Failure> {
     let agents = args::parse_agents("the agents", fleet.candidates().map(String::as_str));
     let agents = discovery::resolve(agents.map_err(invalid_agents)?).await?;
-    let of_fleet = fleet.tls.as_deref().map(TlsSource::read);
+    let saved_tls = fleet.tls.as_deref().map(TlsSource::read);
     // `--tls` and `--fleet` take precedence over the environment.
-    let typed = common.tls.as_deref().map(TlsSource::read);
-    let typed = typed.or_else(|| of_fleet.clone().filter(|_| common.fleet.is_some()));
-    match typed.or_else(|| tls_source(common)).or(of_fleet) {
+    let explicit = common.tls.as_deref().map(TlsSource::read);
+    let explicit = explicit.or_else(|| saved_tls.clone().filter(|_| common.fleet.is_some()));
+    match explicit.or_else(|| tls_source(common)).or(saved_tls) {
         Some(source) => {
             let credentials = login(&source, token(common)?, &common.agent_keys)?.prepare().await?;
             warn_of_expiry(credentials.expiries());
@@ -93,30 +94,30 @@ pub(crate) fn token(common: &GlobalOptions) -> Result<Option<Token>, Failure> {
 }
 
 pub(crate) fn tls_source(common: &GlobalOptions) -> Option<TlsSource> {
-    let listed = || env::var("DEPLOYINATOR_TLS").ok().filter(|source| !source.is_empty());
-    common.tls.clone().or_else(listed).as_deref().map(TlsSource::read)
+    let from_env = || env::var("DEPLOYINATOR_TLS").ok().filter(|source| !source.is_empty());
+    common.tls.clone().or_else(from_env).as_deref().map(TlsSource::read)
 }
 
 /// Selects the agents. Precedence: `--agent`, `--fleet`, the environment, the default fleet, the local agent.
 pub(crate) fn select_agents(common: &GlobalOptions) -> Result<SavedFleet, Failure> {
     let only = |agents: Vec<Agents>| SavedFleet::new(agents.iter().map(ToString::to_string).collect(), None);
-    let typed = args::agents_from_option(&common.agents).map_err(invalid_agents)?;
+    let explicit = args::agents_from_option(&common.agents).map_err(invalid_agents)?;
     if let Some(fleet) = &common.fleet {
         let agents: String = common.agents.iter().flat_map(|agent| [" --agent ", agent]).collect();
         set_fleet_options(format!("--fleet {fleet}{agents}{}", credential_options(common)));
-        let known = saved_fleets()?.get(fleet)?;
-        return Ok(if typed.is_empty() { known } else { SavedFleet { tls: known.tls, ..only(typed) } });
+        let saved = saved_fleets()?.get(fleet)?;
+        return Ok(if explicit.is_empty() { saved } else { SavedFleet { tls: saved.tls, ..only(explicit) } });
     }
-    if !typed.is_empty() {
+    if !explicit.is_empty() {
         set_fleet_options(format!("--agent {}{}", common.agents.join(","), credential_options(common)));
-        return Ok(only(typed));
+        return Ok(only(explicit));
     }
     if let Some(source) = &common.tls {
         set_fleet_options(format!("--tls {source}"));
     }
-    let listed = args::agents_from_env(args::agents_env_var()).map_err(invalid_agents)?;
-    if !listed.is_empty() {
-        return Ok(only(listed));
+    let from_env = args::agents_from_env(args::agents_env_var()).map_err(invalid_agents)?;
+    if !from_env.is_empty() {
+        return Ok(only(from_env));
     }
     if let Some(fleets) = Fleets::for_current_user()
         && let Some(fleet) = fleets.default_name()?
@@ -124,9 +125,10 @@ pub(crate) fn select_agents(common: &GlobalOptions) -> Result<SavedFleet, Failur
         return fleets.get(&fleet);
     }
     // Prefer the Unix socket, which needs no certificate.
-    let own = [args::DEFAULT_SOCKET, args::DEFAULT_AGENT];
-    let own = if UnixStream::connect(own[0]).is_ok() { own[0] } else { own[1] };
-    Ok(SavedFleet::new(vec![own.to_owned()], None))
+    let local_agent = [args::DEFAULT_SOCKET, args::DEFAULT_AGENT];
+    let local_agent =
+        if UnixStream::connect(local_agent[0]).is_ok() { local_agent[0] } else { local_agent[1] };
+    Ok(SavedFleet::new(vec![local_agent.to_owned()], None))
 }
 
 fn credential_options(common: &GlobalOptions) -> String {

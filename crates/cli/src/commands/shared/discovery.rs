@@ -5,14 +5,14 @@ use std::net::SocketAddr;
 use api::{Address, Exit};
 
 use crate::{
-    args::{Agents, Tagged},
+    args::{Agents, Ec2Cluster},
     failure::Failure,
     render,
 };
 
 /// The tag that Terraform gives each host. Its value is the cluster's name.
 const TAG: &str = "deployinator:cluster";
-/// Any agent works, so a large fleet's others are not worth trying.
+/// The maximum number of addresses to use. Any agent works, so a few are enough.
 const MAX_AGENTS: usize = 8;
 
 /// Replaces each tag with the addresses of its instances. While EC2 is down, the other addresses still work.
@@ -22,7 +22,7 @@ pub(super) async fn resolve(agents: Vec<Agents>) -> Result<Vec<Address>, Failure
     for agent in agents {
         match agent {
             Agents::At(address) => addresses.push(address),
-            Agents::Tagged(tagged) => match find(&tagged).await {
+            Agents::Ec2Cluster(target) => match find(&target).await {
                 Ok(found) => addresses.extend(found),
                 Err(error) => failure = Some(error),
             },
@@ -36,15 +36,15 @@ pub(super) async fn resolve(agents: Vec<Agents>) -> Result<Vec<Address>, Failure
     Ok(addresses)
 }
 
-async fn find(tagged: &Tagged) -> Result<Vec<Address>, Failure> {
-    let (region, found) = instances(tagged).await?;
+async fn find(target: &Ec2Cluster) -> Result<Vec<Address>, Failure> {
+    let (region, found) = instances(target).await?;
     if found.is_empty() {
-        let kind = if tagged.is_public { "public" } else { "private" };
+        let kind = if target.is_public { "public" } else { "private" };
         let text = format!(
             "no running instance in {region} has the tag {TAG}={} and a {kind} address",
-            tagged.cluster
+            target.cluster
         );
-        let next = match tagged.is_public {
+        let next = match target.is_public {
             true => {
                 "check the cluster's name, AWS_REGION and AWS_PROFILE; for private addresses, use `ec2:CLUSTER`"
             }
@@ -57,22 +57,22 @@ async fn find(tagged: &Tagged) -> Result<Vec<Address>, Failure> {
 
 /// The region, and the agents of the tagged instances. The oldest come first, because the newest may be booting.
 #[cfg(feature = "aws")]
-async fn instances(tagged: &Tagged) -> Result<(String, Vec<SocketAddr>), Failure> {
+async fn instances(target: &Ec2Cluster) -> Result<(String, Vec<SocketAddr>), Failure> {
     use aws::AddressKind::{PrivateIpv4, PublicIpv4};
     use ports::{Inventory as _, fault::Chain};
 
     let session = aws::Session::open(None).await;
     let Some(region) = session.region() else {
-        let text = format!("find the instances of {}: the AWS region is unknown", tagged.cluster);
+        let text = format!("find the instances of {}: the AWS region is unknown", target.cluster);
         return Err(Failure::new(Exit::Usage, text, Some("set AWS_REGION")));
     };
     // This error says how to sign in.
     let credentials = session.own_credentials().await;
     credentials.map_err(|fault| Failure::new(Exit::Unavailable, Chain(&fault).to_string(), None))?;
     let inventory = session.inventory(aws::Fleet {
-        tags: [(TAG.to_owned(), vec![tagged.cluster.to_string()])].into(),
-        address: if tagged.is_public { PublicIpv4 } else { PrivateIpv4 },
-        port: tagged.port,
+        tags: [(TAG.to_owned(), vec![target.cluster.to_string()])].into(),
+        address: if target.is_public { PublicIpv4 } else { PrivateIpv4 },
+        port: target.port,
         poll: std::time::Duration::from_secs(60),
     });
     let mut listed = inventory.list().await.map_err(|fault| {
@@ -89,7 +89,7 @@ async fn instances(tagged: &Tagged) -> Result<(String, Vec<SocketAddr>), Failure
 }
 
 #[cfg(not(feature = "aws"))]
-async fn instances(tagged: &Tagged) -> Result<(String, Vec<SocketAddr>), Failure> {
+async fn instances(tagged: &Ec2Cluster) -> Result<(String, Vec<SocketAddr>), Failure> {
     let text = format!("find the instances of {}: this build has no AWS support", tagged.cluster);
     Err(Failure::new(Exit::Usage, text, Some("install it with `--features aws`")))
 }

@@ -20,7 +20,7 @@ pub(crate) fn push_feature(
 ) -> Option<&'static str> {
     first_used([
         (args.downtime, "--downtime"),
-        (1 < services.len(), "a push to several services"),
+        (services.len() > 1, "a push to several services"),
         (source.is_some_and(has_manifest), "a release with a deployinator.toml"),
     ])
     .or_else(|| services.iter().any(ServiceName::is_system).then_some("a system release"))

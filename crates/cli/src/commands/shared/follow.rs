@@ -16,7 +16,7 @@ use api::{
 };
 use model::{RolloutId, ServiceName};
 
-use self::channel::Unpushed;
+use self::channel::UnpushedRelease;
 pub(crate) use self::condition::IfDown;
 use super::{reader, wait::POLL_INTERVAL, witness};
 use crate::{
@@ -34,7 +34,7 @@ pub(crate) struct FollowOptions {
     /// Show only events after this cursor.
     pub(crate) after: Option<Cursor>,
     pub(crate) until: Until,
-    /// Whether to act as the host's witness meanwhile.
+    /// Whether to confirm meanwhile that the fleet's only host is still reachable (`--witness`).
     pub(crate) witness: bool,
     /// Whether to keep following if the output is closed.
     pub(crate) outlives_reader: bool,
@@ -47,7 +47,7 @@ impl FollowOptions {
     /// The command that resumes this watch.
     fn resume_command(&self) -> String {
         let release = self.release.as_ref().filter(|_| self.rollout.is_none());
-        let release = release.map(|typed| format!(" --release {typed}")).unwrap_or_default();
+        let release = release.map(|query| format!(" --release {query}")).unwrap_or_default();
         watch_command(&self.service, self.rollout) + &release + if self.witness { " --witness" } else { "" }
     }
 }
@@ -87,8 +87,8 @@ pub(crate) async fn follow(
         }
         () = deadline => Exit::GaveUp,
         () = super::scratch::interrupted() => Exit::Interrupted,
-        // A witness stays: without it, the host would roll back its system.
-        () = reader::left_before_result(), if !options.witness && !options.outlives_reader => {
+        // With `--witness`, keep running even if the output is closed, or the host would roll back its system.
+        () = reader::closed_before_result(), if !options.witness && !options.outlives_reader => {
             cause = "the output was closed";
             Exit::Interrupted
         }
@@ -98,8 +98,8 @@ pub(crate) async fn follow(
     let is_active = state.status.with_system().any(|it| it.active.is_some()) && options.release.is_none();
     let situation = state.not_pushed.as_deref().filter(|_| !is_active).unwrap_or("the rollout continues");
     let (code, why) = match (code, state.no_quorum.or(state.no_agent)) {
-        (Exit::GaveUp, Some(missing)) => {
-            let why = format!("timed out, and the status is unknown: {missing}");
+        (Exit::GaveUp, Some(reason)) => {
+            let why = format!("timed out, and the status is unknown: {reason}");
             (Exit::Unavailable, why)
         }
         (Exit::GaveUp, None) => (code, format!("timed out; {situation}")),
@@ -108,7 +108,7 @@ pub(crate) async fn follow(
     Err(Failure::new(code, format!("watch {}: {why}", options.service), Some(&hint)))
 }
 
-/// The observations so far, which explain a timeout and qualify a success.
+/// The observations so far. They are used to explain a timeout, and to check that a reported success still holds.
 #[derive(Default)]
 struct FollowState {
     /// An explicit timeout replaces the default limit on waiting for a quorum.
@@ -125,7 +125,8 @@ struct FollowState {
     was_active: bool,
     /// The services in which a wave has started.
     changed: BTreeSet<String>,
-    /// The rollout that was named, or seen in progress. Its result stands even if the channel has changed since.
+    /// The rollout that was named, or seen in progress. Its result is reported even if the service's release channel
+    /// has since named another release.
     followed: Option<RolloutId>,
 }
 
@@ -152,8 +153,8 @@ async fn follow_to_end(
     state: &mut FollowState,
 ) -> Result<u8, Failure> {
     let service = options.service.clone();
-    if let Some(typed) = &options.release {
-        let Some(rollout) = release::wait_for_rollout(context, &service, typed, state).await? else {
+    if let Some(query) = &options.release {
+        let Some(rollout) = release::wait_for_rollout(context, &service, query, state).await? else {
             options.if_down.check(state.status.with_system())?;
             context.printer.reached(None, &[service], "deployed");
             return Ok(Exit::Done.code());
@@ -166,30 +167,35 @@ async fn follow_to_end(
             StreamEnd::Reached(exit) => return Ok(exit.code()),
         };
         if ended.exit() == Exit::Done.code() {
-            let now = state.status.service(service.as_str()).filter(|_| options.rollout.is_none());
-            match now.and_then(|now| Unpushed::after(now, ended.rollout)) {
+            let service_status = state.status.service(service.as_str()).filter(|_| options.rollout.is_none());
+            match service_status
+                .and_then(|service_status| UnpushedRelease::after(service_status, ended.rollout))
+            {
                 Some(unpushed) if state.followed == Some(RolloutId(ended.rollout)) => {
                     context.printer.end_live_view();
                     unpushed.warn();
                 }
                 Some(unpushed) => {
-                    let delay = unpushed.expected_soon()?;
+                    let delay = unpushed.check_not_blocked()?;
                     options.after = state.status.cursor;
                     state.wait_for_push(context, &service, delay).await;
                     continue;
                 }
                 None => (),
             }
-            // The awaited push can arrive after the agent has chosen the rollout, and before it sends the status.
-            let has_newer = |now: &ServiceStatus| {
-                ended.rollout < now.active.as_ref().map_or(now.last_good_push, |it| it.id)
+            // The awaited push may have arrived after the agent chose the rollout to report, but before it sent the
+            // status. In that case watch again, to follow the newer rollout.
+            let has_newer = |service_status: &ServiceStatus| {
+                ended.rollout
+                    < service_status.active.as_ref().map_or(service_status.last_good_push, |it| it.id)
             };
             if state.not_pushed.take().is_some()
                 && state.status.service(service.as_str()).is_some_and(has_newer)
             {
                 continue;
             }
-            // Hosts that have just changed have passed their soak, and their status reports may lag behind.
+            // Check only the services that this rollout has not just changed. The hosts of the others have passed
+            // their soak, and their status reports may lag behind.
             let is_unchanged =
                 |it: &&ServiceStatus| options.has_ended || !state.changed.contains(&it.service);
             context.printer.end_live_view();
@@ -242,7 +248,7 @@ async fn stream_until_done(
                     let holds = held::holds_of(&snapshot, rollout);
                     held_snapshots = if held::needs_person(&holds) { held_snapshots + 1 } else { 0 };
                     // Wait for a second snapshot: the first may still have holds from before an approval or a thaw.
-                    if let Some(id) = rollout.filter(|_| options.until == Until::Held && 1 < held_snapshots) {
+                    if let Some(id) = rollout.filter(|_| options.until == Until::Held && held_snapshots > 1) {
                         context.printer.held(service, id, &holds, &watch_command(service, rollout));
                         return Ok(StreamEnd::Reached(Exit::Halted));
                     }
@@ -265,9 +271,9 @@ async fn stream_until_done(
                 context.printer.connection_lost(&attempt);
                 state.no_agent = Some(format!("{}: {}", attempt.address, attempt.reason));
             }
-            Step::Waiting(waits) => {
-                context.printer.status_unavailable(&waits);
-                state.no_quorum = Some(waits.reason);
+            Step::Waiting(notice) => {
+                context.printer.status_unavailable(&notice);
+                state.no_quorum = Some(notice.reason);
             }
         }
         if soaked && options.until == Until::Canary {
@@ -284,7 +290,7 @@ async fn stream_until_done(
 }
 
 fn active_rollout(status: &StatusResponse, service: &ServiceName) -> Option<RolloutId> {
-    status.service(service.as_str())?.active.as_ref().map(Rollout::followed)
+    status.service(service.as_str())?.active.as_ref().map(Rollout::watched_id)
 }
 
 /// Whether the first wave has soaked and the rollout is continuing. The soak event is not enough: a rollout that has
@@ -297,7 +303,7 @@ fn is_past_canary(status: &StatusResponse, rollout: Option<RolloutId>) -> bool {
             return false;
         };
         // Treat an unknown phase from a newer agent as still in progress.
-        let is_rolling = matches!(active.phase_word(), RolloutWord::Rolling | RolloutWord::Unspecified);
+        let is_rolling = matches!(active.phase_kind(), RolloutWord::Rolling | RolloutWord::Unspecified);
         // A service with a single wave has no wave soak, and waits for the later services.
         let has_updated_all = active.joint.last().is_some_and(|last| *last != service.service)
             && active
@@ -307,9 +313,10 @@ fn is_past_canary(status: &StatusResponse, rollout: Option<RolloutId>) -> bool {
         let has_hold = |prefix| {
             service.holds.iter().any(|it| it.rollout == Some(active.id) && it.name.starts_with(prefix))
         };
-        // Alarms are evaluated after a wave's soak, together with the next wave's gates.
+        // Alarms are evaluated after a wave's soak, together with the next wave's gates. So a gate hold shows that the
+        // alarms have been evaluated.
         let alarms_passed = service.effective_policy().alarms.is_empty() || has_hold("gate_");
-        let has_soaked = 1 < active.waves || (active.waves == 1 && active.wave_soaked && alarms_passed);
+        let has_soaked = active.waves > 1 || (active.waves == 1 && active.wave_soaked && alarms_passed);
         is_rolling && !may_skip_first_wave(active) && !has_hold("alarm_") && (has_soaked || has_updated_all)
     };
     status.with_system().next().is_some() && status.with_system().all(has_passed)
@@ -318,7 +325,7 @@ fn is_past_canary(status: &StatusResponse, rollout: Option<RolloutId>) -> bool {
 /// Whether the first wave can pass without changing any host, and so proves nothing.
 fn may_skip_first_wave(rollout: &Rollout) -> bool {
     let target = rollout.target.as_ref().and_then(|target| target.id.parse().ok());
-    rollout.reboot.is_some_and(|it| it.if_needed) || target.is_some_and(|id| nixstore::Index::is_named(&id))
+    rollout.reboot.is_some_and(|it| it.if_needed) || target.is_some_and(|id| nixstore::Index::is_index(&id))
 }
 
 /// Prints the accepted rollout, and follows it as far as `wait` specifies.
@@ -329,9 +336,11 @@ pub(crate) async fn report_and_follow(
     wait: &Wait,
     if_down: IfDown,
 ) -> Result<u8, Failure> {
-    let (service, until) = (services[0].clone(), wait.until());
+    let service = services[0].clone();
+    let until = wait.until();
     let ended = if pushed.joined { status_if_ended(context, services, &pushed).await } else { None };
-    // JSON output treats a joined rollout like any other, and includes all its events.
+    // A push joins the existing rollout of the same release. JSON output treats such a rollout like any other, and
+    // includes all its events.
     let end_cursor = ended.as_ref().filter(|_| !context.json).and_then(|status| status.cursor);
     match end_cursor {
         Some(_) => services.iter().for_each(|service| context.printer.already_deployed(service, &pushed)),
@@ -374,8 +383,8 @@ async fn status_if_ended(
 ) -> Option<StatusResponse> {
     let only = services.first().filter(|_| services.len() == 1);
     let status = context.client.status(only).await.ok().filter(|status| !status.stale)?;
-    let now = status.service(services[0].as_str())?;
-    let mut in_progress = now.active.iter().chain(&now.next);
+    let service_status = status.service(services[0].as_str())?;
+    let mut in_progress = service_status.active.iter().chain(&service_status.next);
     in_progress.all(|rollout| rollout.id != pushed.rollout).then_some(status)
 }
 

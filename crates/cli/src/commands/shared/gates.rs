@@ -26,7 +26,8 @@ pub(crate) fn is_closed(gate: &GateStatus) -> bool {
     matches!(gate.state(), GateState::Closed | GateState::Firing | GateState::Unknown)
 }
 
-/// The services of a joint push that a command for the `chosen` ones has left out, although it applies to them.
+/// Returns the other services of the rollout's joint push: those that are not in `chosen`, and for which `applies` is
+/// true or the status is unavailable. Callers suggest repeating the command for them.
 pub(crate) async fn rest_of_push(
     context: &Context,
     rollout: Option<&Rollout>,
@@ -49,7 +50,7 @@ pub(crate) fn with_remaining_gates(mut done: Done, id: RolloutId, rollout: Optio
     let closed = gates.filter(|gate| is_closed(gate));
     done.details.extend(closed.map(|gate| format!("remaining: {}", render::gate_line(gate))));
     let service = &done.services[0];
-    let next = if rollout.is_some_and(|it| it.paused.is_some() || it.phase_word() == RolloutWord::Halted) {
+    let next = if rollout.is_some_and(|it| it.paused.is_some() || it.phase_kind() == RolloutWord::Halted) {
         format!("it is still paused or halted; to continue: `deployinator resume --service {service}`")
     } else {
         format!("follow it: `{}`", watch_command(service, Some(id)))

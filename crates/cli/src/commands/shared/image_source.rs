@@ -1,4 +1,4 @@
-//! The ways to name a container image, and the user's tools that save one to a file.
+//! Parses container image references, and saves an image to a file with `docker`, `podman` or `skopeo`.
 
 use std::{
     fs::File,
@@ -16,7 +16,7 @@ use crate::failure::Failure;
 /// The name of the saved image in the scratch directory.
 const SAVED: &str = "saved";
 
-/// An image, by the prefixes of skopeo.
+/// The location of an image, written with one of skopeo's transport prefixes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ImageSource {
     /// An image in the store of `docker` or `podman`.
@@ -50,7 +50,7 @@ impl ImageSource {
             Self::Path(path, _) => return Ok(path.clone()),
             Self::Engine { program, name } => {
                 let mut command = Command::new(program);
-                // Docker as a snap cannot write to the scratch directory itself.
+                // Redirect standard output, because Docker installed as a snap cannot open the scratch directory.
                 let output = File::create(&saved).map_err(|error| {
                     tool_failure(program, &error.to_string(), "set TMPDIR to a writable directory")
                 })?;
@@ -80,7 +80,7 @@ impl ImageSource {
 
 /// Without a tag, `docker save` would write every image of that name.
 fn with_tag(name: &str) -> String {
-    let is_id = 12 <= name.len() && name.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let is_id = name.len() >= 12 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
     let has_tag = name.rsplit('/').next().is_some_and(|last| last.contains(':'));
     if is_id || has_tag { name.to_owned() } else { format!("{name}:latest") }
 }
@@ -101,11 +101,12 @@ async fn run(mut command: Command, program: &str, next: &str) -> Result<(), Fail
     if output.status.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&output.stderr);
-    let said = said.lines().map(str::trim).rfind(|line| !line.is_empty());
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let last_line = stderr.lines().map(str::trim).rfind(|line| !line.is_empty());
     Err(tool_failure(
         program,
-        &said.map_or_else(|| output.status.to_string(), |line| model::output::neutral(line).to_string()),
+        &last_line
+            .map_or_else(|| output.status.to_string(), |line| model::output::sanitize(line).to_string()),
         next,
     ))
 }

@@ -46,36 +46,36 @@ pub(crate) fn invalid_id(error: &InvalidId) -> Failure {
 }
 
 /// Whether the user's input is a prefix of the release's id, or of the short form that `status` prints.
-pub(crate) fn matches_prefix(release: &str, typed: &str) -> bool {
-    release.starts_with(typed) || short(release).starts_with(typed)
+pub(crate) fn matches_prefix(release: &str, query: &str) -> bool {
+    release.starts_with(query) || short(release).starts_with(query)
 }
 
 /// Resolves the user's input to exactly one of the `known` release ids.
 pub(crate) fn release<'a>(
     known: impl Iterator<Item = &'a String>,
-    typed: &str,
+    query: &str,
     action: &str,
     hint: &str,
 ) -> Result<String, Failure> {
     // The id of a store path is its last component.
-    let typed = typed.rsplit('/').find(|part| !part.is_empty()).unwrap_or(typed);
+    let query = query.rsplit('/').find(|part| !part.is_empty()).unwrap_or(query);
     let mut found: Vec<&String> = Vec::new();
     for release in known {
-        if release == typed {
+        if release == query {
             return Ok(release.clone());
         }
-        if matches_prefix(release, typed) && !found.contains(&release) {
+        if matches_prefix(release, query) && !found.contains(&release) {
             found.push(release);
         }
     }
     let refused = |text: String, next: &str| Err(Failure::new(Exit::Rejected, text, Some(next)));
     match &found[..] {
         [one] => Ok((*one).clone()),
-        [] => refused(format!("{action}: no release matches {typed:?}"), hint),
+        [] => refused(format!("{action}: no release matches {query:?}"), hint),
         several => {
             let names = several.iter().map(|release| release.as_str()).collect::<Vec<_>>().join(", ");
             let text =
-                format!("{action}: {typed:?} is ambiguous; it matches {} releases: {names}", several.len());
+                format!("{action}: {query:?} is ambiguous; it matches {} releases: {names}", several.len());
             refused(text, "type more characters of the id")
         }
     }
@@ -84,25 +84,27 @@ pub(crate) fn release<'a>(
 /// Finds a service's releases by id, git revision or source. Returns at least one, and several if a revision was built
 /// more than once.
 pub(crate) fn known_releases<'a>(
-    now: Option<&'a ServiceStatus>,
+    status: Option<&'a ServiceStatus>,
     history: &'a HistoryResponse,
-    typed: &str,
+    query: &str,
     action: &str,
     hint: &str,
 ) -> Result<Vec<&'a Release>, Failure> {
-    let known = || releases(now, history);
+    let known = || releases(status, history);
     let is_labelled = |rollout: &&Rollout| {
-        rollout.provenance.as_ref().is_some_and(|from| is_same_revision(&from.git_rev, typed))
-            || rollout.target.as_ref().is_some_and(|target| is_source(target, typed))
+        rollout.provenance.as_ref().is_some_and(|provenance| is_same_revision(&provenance.git_rev, query))
+            || rollout.target.as_ref().is_some_and(|target| is_source(target, query))
     };
     let mut found: Vec<&Release> =
         history.rollouts.iter().filter(is_labelled).filter_map(|rollout| rollout.target.as_ref()).collect();
-    // A push that deployed nothing can have set the live commit, and is not in the history.
+    // Pushing the already deployed release updates the service's commit, but adds no rollout to the history.
     found.extend(
-        now.filter(|now| is_same_revision(now.git_rev(), typed)).and_then(|now| now.completed.as_ref()),
+        status
+            .filter(|status| is_same_revision(status.git_rev(), query))
+            .and_then(|status| status.completed.as_ref()),
     );
-    if found.is_empty() || known().any(|release| release.id == typed) {
-        let id = release(known().map(|release| &release.id), typed, action, hint)?;
+    if found.is_empty() || known().any(|release| release.id == query) {
+        let id = release(known().map(|release| &release.id), query, action, hint)?;
         found = known().filter(|release| release.id == id).collect();
     }
     found.sort_by_key(|release| &release.id);
@@ -110,41 +112,42 @@ pub(crate) fn known_releases<'a>(
     Ok(found)
 }
 
-/// An uploaded store path is recorded by its id, which is the last part of the path.
-pub(super) fn is_source(release: &Release, typed: &str) -> bool {
-    release.source == model::output::redact(typed)
-        || typed.rsplit_once('/').is_some_and(|(_, name)| name == release.id)
+/// Whether `query` is the source that the release was pushed from. An uploaded store path is recorded by its id,
+/// which is the last part of the path.
+pub(super) fn is_source(release: &Release, query: &str) -> bool {
+    release.source == model::output::redact(query)
+        || query.rsplit_once('/').is_some_and(|(_, name)| name == release.id)
 }
 
 /// Fails unless `found` has exactly one release.
-pub(crate) fn only<'a>(found: &[&'a Release], typed: &str, action: &str) -> Result<&'a Release, Failure> {
+pub(crate) fn only<'a>(found: &[&'a Release], query: &str, action: &str) -> Result<&'a Release, Failure> {
     if let [only] = found {
         return Ok(only);
     }
     let names: Vec<String> = found.iter().map(|release| short(&release.id)).collect();
-    let text = format!("{action}: {} releases came from {typed:?}: {}", names.len(), names.join(", "));
+    let text = format!("{action}: {} releases came from {query:?}: {}", names.len(), names.join(", "));
     Err(Failure::new(Exit::Rejected, text, Some("name one of them by its id")))
 }
 
 /// Only hashes can be abbreviated: the tag `v1.2.1` is not `v1.2.10`.
-pub(super) fn is_same_revision(recorded: &str, typed: &str) -> bool {
+pub(super) fn is_same_revision(recorded: &str, query: &str) -> bool {
     let is_hash =
-        |text: &str| GIT_ABBREVIATION <= text.len() && text.bytes().all(|it| it.is_ascii_hexdigit());
+        |text: &str| text.len() >= GIT_ABBREVIATION && text.bytes().all(|it| it.is_ascii_hexdigit());
     let share_prefix =
-        || recorded.bytes().zip(typed.bytes()).all(|(one, other)| one.eq_ignore_ascii_case(&other));
-    (!typed.is_empty() && recorded == typed) || (is_hash(recorded) && is_hash(typed) && share_prefix())
+        || recorded.bytes().zip(query.bytes()).all(|(one, other)| one.eq_ignore_ascii_case(&other));
+    (!query.is_empty() && recorded == query) || (is_hash(recorded) && is_hash(query) && share_prefix())
 }
 
 /// All releases in a service's history, newest first, followed by the deployed ones. May contain duplicates.
 pub(crate) fn releases<'a>(
-    now: Option<&'a ServiceStatus>,
+    status: Option<&'a ServiceStatus>,
     history: &'a HistoryResponse,
 ) -> impl Iterator<Item = &'a Release> {
-    let rolled =
+    let in_history =
         history.rollouts.iter().flat_map(|rollout| [rollout.target.as_ref(), rollout.before.as_ref()]);
-    let runs = now.into_iter().flat_map(|now| now.hosts.iter().map(|host| host.current.as_ref()));
-    let completed = now.and_then(|now| now.completed.as_ref());
-    rolled.chain(runs).flatten().chain(completed)
+    let running = status.into_iter().flat_map(|status| status.hosts.iter().map(|host| host.current.as_ref()));
+    let completed = status.and_then(|status| status.completed.as_ref());
+    in_history.chain(running).flatten().chain(completed)
 }
 
 #[cfg(test)]

@@ -6,8 +6,8 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Returns once the reader has left. A failed write shows that too, but a quiet stream causes no writes.
-pub(crate) async fn left() {
+/// Returns once the reader has closed standard output. A failed write shows that too, but an idle stream never writes.
+pub(crate) async fn closed() {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let stdout = std::io::stdout();
@@ -21,17 +21,17 @@ pub(crate) async fn left() {
     }
 }
 
-/// Like [`left`], for a command whose exit code is a result. The delay lets a result that is about to arrive count, as in
-/// `runs logs ID | head -1`.
-pub(crate) async fn left_before_result() {
-    left().await;
+/// Like [`closed`], but returns a little later. For commands whose exit code reports a result: if that result is about
+/// to arrive, as in `runs logs ID | head -1`, it still determines the exit code.
+pub(crate) async fn closed_before_result() {
+    closed().await;
     tokio::time::sleep(Duration::from_secs(2)).await;
 }
 
-/// Runs a command that only prints, and ends it with exit code 0 if its reader leaves.
-pub(crate) async fn while_present<E>(printing: impl Future<Output = Result<u8, E>>) -> Result<u8, E> {
+/// Runs a command that only prints, and ends it with exit code 0 if standard output is closed.
+pub(crate) async fn until_closed<E>(printing: impl Future<Output = Result<u8, E>>) -> Result<u8, E> {
     tokio::select! {
         ended = printing => ended,
-        () = left() => Ok(0),
+        () = closed() => Ok(0),
     }
 }

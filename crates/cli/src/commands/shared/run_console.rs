@@ -16,15 +16,15 @@ use crate::{failure::Failure, render};
 
 const CHUNK_BYTES: usize = 32 << 10;
 
-/// Like [`print_until_status`], but also fails if the output's reader leaves while the command is quiet. This is not for
-/// an attached command, which would be stopped although it may never write again.
-pub(crate) async fn print_while_read(
+/// Like [`print_until_status`], but also fails if standard output is closed while the remote command writes nothing.
+/// Do not use this for an attached command: failing would stop that command, even if it has no more output to write.
+pub(crate) async fn print_until_closed(
     output: &mut RunOutput,
     service: &ServiceName,
 ) -> Result<RunStatus, Failure> {
     tokio::select! {
         status = print_until_status(output, service) => status,
-        () = reader::left_before_result() => Err(write_failed(&io::ErrorKind::BrokenPipe.into())),
+        () = reader::closed_before_result() => Err(write_failed(&io::ErrorKind::BrokenPipe.into())),
     }
 }
 

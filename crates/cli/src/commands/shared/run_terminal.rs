@@ -56,10 +56,13 @@ fn is_foreground() -> bool {
 /// that would otherwise leave the terminal in raw mode.
 pub(super) async fn manage(input: &mpsc::Sender<Input>) -> io::Result<()> {
     let listen = |it: Signal| signal(SignalKind::from_raw(it.as_raw()));
-    let (mut terminated, mut interrupted) = (listen(Signal::TERM)?, listen(Signal::INT)?);
-    let (mut suspended, mut resumed) = (listen(Signal::TSTP)?, listen(Signal::CONT)?);
+    let mut terminated = listen(Signal::TERM)?;
+    let mut interrupted = listen(Signal::INT)?;
+    let mut suspended = listen(Signal::TSTP)?;
+    let mut resumed = listen(Signal::CONT)?;
     let mut resized = listen(Signal::WINCH)?;
-    let (mut raw, mut sent_size) = (RawMode::default(), None);
+    let mut raw = RawMode::default();
+    let mut sent_size = None;
     loop {
         raw.enter()?;
         // If the queue is full, the next round tries again.
@@ -83,7 +86,8 @@ pub(super) async fn manage(input: &mpsc::Sender<Input>) -> io::Result<()> {
     }
 }
 
-/// Restores the terminal's modes when dropped. Changes nothing in the background, where the terminal is another job's.
+/// Restores the terminal's modes when dropped. Changes nothing while this process is in the background, because the
+/// terminal then belongs to another job.
 #[derive(Default)]
 struct RawMode {
     before: Option<Termios>,

@@ -12,8 +12,9 @@ use tokio::signal::unix::{SignalKind, signal};
 
 /// A directory of this name is never part of a release, in case `TMPDIR` is inside the pushed folder.
 const PREFIX: &str = ".deployinator-scratch-";
-/// A thread may still be adding files, which fails a removal. It cannot add any once their directory is gone.
-const MAX_REMOVALS: usize = 100;
+/// Removal is retried, because it fails while another thread is still adding files. That thread cannot add any once
+/// their directory is gone.
+const MAX_REMOVE_ATTEMPTS: usize = 100;
 
 /// A private temporary directory that is removed on drop. Use it within [`with_cleanup`].
 pub(crate) struct Scratch(PathBuf);
@@ -35,7 +36,7 @@ impl Scratch {
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        (0..MAX_REMOVALS).find(|_| atomicfile::remove_tree(&self.0).is_ok());
+        (0..MAX_REMOVE_ATTEMPTS).find(|_| atomicfile::remove_tree(&self.0).is_ok());
     }
 }
 
@@ -47,7 +48,7 @@ pub(crate) fn is_scratch(path: &Path) -> bool {
 /// its thread, and may handle a signal itself by returning at once.
 pub(crate) async fn with_cleanup<T>(work: impl Future<Output = T>) -> T {
     let [interrupt, terminate, hangup] =
-        [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()].map(received);
+        [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()].map(on_signal);
     let number = tokio::select! {
         biased;
         done = work => return done,
@@ -61,7 +62,7 @@ pub(crate) async fn with_cleanup<T>(work: impl Future<Output = T>) -> T {
 }
 
 /// Handles the signal from now on, unless it is ignored, as under `nohup`. The future returns its number.
-pub(crate) fn received(kind: SignalKind) -> impl Future<Output = i32> {
+pub(crate) fn on_signal(kind: SignalKind) -> impl Future<Output = i32> {
     let stream = if is_ignored(kind.as_raw_value()) { None } else { signal(kind).ok() };
     async move {
         match stream {
@@ -72,7 +73,8 @@ pub(crate) fn received(kind: SignalKind) -> impl Future<Output = i32> {
     }
 }
 
-/// Handles Ctrl-C from now on. `tokio::signal::ctrl_c` does so only once it is polled, which may be after the first output.
+/// Installs the Ctrl-C handler immediately. `tokio::signal::ctrl_c` does so only when first polled, which may be after
+/// the first output.
 pub(crate) fn interrupted() -> impl Future<Output = ()> {
     let stream = signal(SignalKind::interrupt());
     async move {
@@ -83,8 +85,8 @@ pub(crate) fn interrupted() -> impl Future<Output = ()> {
     }
 }
 
-/// A child inherits ignored signals, so it survives one that it sends to itself. `sigaction` would need unsafe code, and
-/// macOS has no procfs.
+/// Whether this process ignores the signal. A child inherits ignored signals, so this starts a shell that signals
+/// itself, and checks whether it survives. `sigaction` would need unsafe code, and macOS has no procfs.
 fn is_ignored(number: i32) -> bool {
     let mut child = Command::new("/bin/sh");
     child.args(["-c", &format!("kill -{number} $$")]).stdin(Stdio::null());

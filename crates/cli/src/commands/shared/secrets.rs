@@ -1,11 +1,11 @@
-//! The effects of other commands on secrets.
+//! Queries about secrets, for the warnings of other commands.
 
 use std::collections::BTreeSet;
 
 use api::{Client, v1};
 use model::{HostId, ServiceName};
 
-/// For each service, the secrets that the host may know.
+/// One line per service, which advises rotating the secrets that the host may know.
 pub(crate) fn to_rotate(services: &[v1::ServiceSecrets], host: &HostId) -> Vec<String> {
     let line = |service: &v1::ServiceSecrets| {
         service.hosts.iter().find(|it| it.host == host.as_str() && (it.granted || it.runs_with_secrets))?;

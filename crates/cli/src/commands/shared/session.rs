@@ -40,14 +40,18 @@ pub(crate) fn without_credentials(context: &Context, args: &SshArgs) -> Result<S
     start(options, args, local)
 }
 
-/// Opens a fleet that `setup` has created. `otherwise` is the advice for any other fleet.
-pub(crate) async fn existing(context: &Context, args: &SshArgs, otherwise: &str) -> Result<Session, Failure> {
+/// Opens a fleet that `setup` has created. `fallback_hint` is the advice for any other fleet.
+pub(crate) async fn existing(
+    context: &Context,
+    args: &SshArgs,
+    fallback_hint: &str,
+) -> Result<Session, Failure> {
     let options = &context.options;
     let local = LocalState::open_existing(
         connection::saved_fleets()?,
         options.fleet.as_deref(),
         args.dry_run,
-        otherwise,
+        fallback_hint,
     )?;
     check_options(options)?;
     let session = start(options, args, local)?.with_cluster().await?;
@@ -75,13 +79,13 @@ fn check_options(options: &GlobalOptions) -> Result<(), Failure> {
 
 /// The folder of the selected fleet, if `setup` has created that fleet.
 pub(crate) fn folder_of(options: &GlobalOptions) -> Option<PathBuf> {
-    // These select agents that may belong to any fleet.
+    // Without `--fleet`, agents from `--agent` or the environment may belong to any fleet.
     let is_other = options.fleet.is_none()
         && (!options.agents.is_empty() || args::agents_env_var().is_some_and(|it| !it.is_empty()));
     local::folder_of(&Fleets::for_current_user()?, options.fleet.as_deref()).filter(|_| !is_other)
 }
 
-/// Adds the way back for a fleet from `setup` of which no agent answers.
+/// Adds recovery advice if no agent is reachable, and `setup` created the fleet.
 pub(crate) fn advise_if_unreachable(mut failure: Failure, options: &GlobalOptions) -> Failure {
     if failure.is_unreachable() && folder_of(options).is_some() {
         failure.next = Some(format!(

@@ -65,7 +65,7 @@ impl fmt::Display for Source {
 
 /// Resolves the source argument. `sha256` is the digest of an archive whose name does not contain it.
 pub(crate) fn resolve(argument: &Path, sha256: Option<&str>) -> Result<Source, Failure> {
-    if let Some(address) = argument.to_str().filter(|address| Archive::is_named(address)) {
+    if let Some(address) = argument.to_str().filter(|address| Archive::is_url(address)) {
         let source = sha256.map_or(address.to_owned(), |digest| Archive::with_digest(address, digest));
         return Archive::read(&source).map(|_| Source { name: source, kind: SourceKind::Url }).map_err(|why| {
             let next = "pass the digest with --sha256 HEX, or use an archive that is named by its digest: \
@@ -173,9 +173,9 @@ fn parse_nix_build(json: &str) -> Result<String, String> {
 }
 
 /// Resolves a path such as `./result` to the source that `push` would send. Returns other text unchanged.
-pub(crate) fn resolve_if_path(typed: String) -> String {
-    let resolved = typed.contains('/').then(|| resolve(typed.as_ref(), None).ok());
-    resolved.flatten().map_or(typed, |source| source.name)
+pub(crate) fn resolve_if_path(argument: String) -> String {
+    let resolved = argument.contains('/').then(|| resolve(argument.as_ref(), None).ok());
+    resolved.flatten().map_or(argument, |source| source.name)
 }
 
 #[cfg(test)]
@@ -219,8 +219,8 @@ mod tests {
         let resolve = |address: &str, sha256: Option<&str>| resolve(Path::new(address), sha256);
         let named = format!("s3://releases/web/dist-{digest}.tar.zst?region=eu-west-1");
         assert_eq!(resolve(&named, None).unwrap().name, named);
-        let beside = resolve("https://example.com/web.tar.zst", Some(&digest)).unwrap();
-        assert_eq!(beside.name, format!("https://example.com/web.tar.zst#sha256={digest}"));
+        let with_digest = resolve("https://example.com/web.tar.zst", Some(&digest)).unwrap();
+        assert_eq!(with_digest.name, format!("https://example.com/web.tar.zst#sha256={digest}"));
         for (address, sha256, exit, expected) in [
             ("https://example.com/web.tar.zst", None, Exit::Rejected, "its SHA-256 is unknown"),
             ("https://example.com/web.tar.zst", Some("12"), Exit::Rejected, "64 hexadecimal digits"),

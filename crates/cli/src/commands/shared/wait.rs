@@ -37,7 +37,7 @@ impl Goal {
     pub(crate) fn pending(self, service: &ServiceStatus, host: &HostStatus) -> Option<Pending> {
         let migrates = migrates(service, &host.host);
         let phase = host.phase();
-        let has_nothing = host.current.is_none() && service.completed.is_none();
+        let has_no_release = host.current.is_none() && service.completed.is_none();
         let reached = match self {
             Self::Out if service.stopped.is_some() && phase.is_none() => host.current.is_none() && !migrates,
             // A readmitted host stays in the `Parked` phase until it receives its new assignment.
@@ -46,7 +46,7 @@ impl Goal {
                     && host.change.as_ref().is_some_and(|it| it.park)
                     && !migrates
             }
-            Self::In => phase.is_none() && (host.availability() == Availability::In || has_nothing),
+            Self::In => phase.is_none() && (host.availability() == Availability::In || has_no_release),
         };
         let hold = service.holds.iter().find(|hold| {
             hold.host.as_ref() == Some(&host.host)
@@ -103,12 +103,12 @@ fn waiting_suffix(condition: &str) -> String {
     if condition.is_empty() { String::new() } else { format!(", waiting for {condition}") }
 }
 
-fn detail_suffix(words: &str) -> String {
-    if words.is_empty() { String::new() } else { format!(": {words}") }
+fn detail_suffix(detail: &str) -> String {
+    if detail.is_empty() { String::new() } else { format!(": {detail}") }
 }
 
 /// The error for a request that another operator reversed during the wait.
-pub(crate) fn reversed(subject: &str, service: &str) -> Failure {
+pub(crate) fn reversed_error(subject: &str, service: &str) -> Failure {
     let text = format!("wait for {subject}: another operator has reversed the request");
     Failure::new(Exit::Failed, text, Some(&format!("see who: `deployinator events --service {service}`")))
 }
@@ -133,8 +133,8 @@ pub(crate) async fn until(
         () = super::scratch::interrupted() => Exit::Interrupted,
     };
     let (code, why) = match (code, state.outage_reason()) {
-        (Exit::GaveUp, Some(missing)) => {
-            (Exit::Unavailable, format!("timed out, and the status is unknown: {missing}"))
+        (Exit::GaveUp, Some(last_error)) => {
+            (Exit::Unavailable, format!("timed out, and the status is unknown: {last_error}"))
         }
         (Exit::GaveUp, None) => (code, "timed out".to_owned()),
         _ => (code, "interrupted".to_owned()),
@@ -164,15 +164,15 @@ async fn poll(
             Err(error) if is_transient(&error) => state.record_failure(subject, error.to_string())?,
             Err(error) => return Err(error.into()),
             Ok(status) => {
-                (state.last_response, state.missing) = (Instant::now(), None);
-                let now: BTreeSet<Pending> = pending(&status)?.into_iter().collect();
-                if now.is_empty() {
+                (state.last_response, state.last_error) = (Instant::now(), None);
+                let current: BTreeSet<Pending> = pending(&status)?.into_iter().collect();
+                if current.is_empty() {
                     return Ok(());
                 }
-                for Pending { host, service, why } in now.difference(&printed) {
+                for Pending { host, service, why } in current.difference(&printed) {
                     context.printer.pending(host, service, why);
                 }
-                printed = now;
+                printed = current;
             }
         }
         sleep(POLL_INTERVAL).await;
@@ -192,7 +192,7 @@ struct PollState {
     /// When the in-flight request was sent.
     request_started: Option<Instant>,
     /// The error of the last request, if it failed.
-    missing: Option<String>,
+    last_error: Option<String>,
     /// Whether to fail after [`OUTAGE_TIMEOUT`] without a current status.
     has_outage_timeout: bool,
 }
@@ -200,7 +200,7 @@ struct PollState {
 impl PollState {
     /// Assumes that the fleet has just responded.
     fn new(has_outage_timeout: bool) -> Self {
-        Self { last_response: Instant::now(), request_started: None, missing: None, has_outage_timeout }
+        Self { last_response: Instant::now(), request_started: None, last_error: None, has_outage_timeout }
     }
 
     /// Returns the reason why the status is unknown: the last request failed, or the current one is overdue.
@@ -208,18 +208,18 @@ impl PollState {
         let waited = self
             .request_started
             .map(|request_started| request_started.elapsed())
-            .filter(|waited| POLL_INTERVAL <= *waited);
+            .filter(|waited| *waited >= POLL_INTERVAL);
         let unanswered = || waited.map(|waited| format!("no answer for {:.1} s", waited.as_secs_f32()));
-        self.missing.or_else(unanswered)
+        self.last_error.or_else(unanswered)
     }
 
     /// Records a failed request. Returns an error if the outage has lasted too long.
     fn record_failure(&mut self, subject: &str, why: String) -> Result<(), Failure> {
-        if self.has_outage_timeout && OUTAGE_TIMEOUT <= self.last_response.elapsed() {
+        if self.has_outage_timeout && self.last_response.elapsed() >= OUTAGE_TIMEOUT {
             let text = format!("wait for {subject}: {why}; the request stays in effect");
             return Err(Failure::new(Exit::Unavailable, text, Some(STATUS_HINT)));
         }
-        self.missing = Some(why);
+        self.last_error = Some(why);
         Ok(())
     }
 }
@@ -239,14 +239,15 @@ pub(crate) async fn wait_for_service(
 
 fn pending(status: &StatusResponse, name: &ServiceName, goal: Goal) -> Result<Vec<Pending>, Failure> {
     let Some(service) = status.service(name.as_str()) else {
-        // It was removed. The steps of a database restore still name it, because it keeps its records.
+        // A removed service counts as stopped. The instructions for a database restore still tell the user to stop
+        // it, because the fleet keeps its database records.
         if goal == Goal::Out {
             return Ok(Vec::new());
         }
         return Err(Failure::new(Exit::Failed, format!("wait for {name}: no host declares it"), None));
     };
     if service.stopped.is_some() != (goal == Goal::Out) {
-        return Err(reversed(name.as_str(), name.as_str()));
+        return Err(reversed_error(name.as_str(), name.as_str()));
     }
     let takes_part =
         |host: &&HostStatus| goal == Goal::Out || (host.parked.is_none() && host.excluded.is_none());

@@ -38,13 +38,13 @@ pub(crate) async fn pack(args: &Args) -> Result<String, Failure> {
         paths.values().find_map(|path| path.parent()).unwrap_or(Path::new(nixstore::DEFAULT_STORE_DIR));
     let scratch = Scratch::new().map_err(|error| failed(&error))?;
     let options =
-        Options { store_dir: store_dir.into(), target: Target::System, ..Options::of(scratch.path()) };
+        Options { store_dir: store_dir.into(), target: Target::System, ..Options::in_folder(scratch.path()) };
     let store = Store::open(options).map_err(|fault| failed(&fault))?;
     let mut index = Index::default();
     for (name, path) in &paths {
         let release = store.resolve(&path.to_string_lossy()).await;
         let release = release.map_err(|error| rejected(name, &Chain(&error).to_string()))?;
-        if Index::is_named(&release.id) {
+        if Index::is_index(&release.id) {
             return Err(rejected(name, "an index cannot contain another index"));
         }
         let hashes = store.hashes(&release.id).await.map_err(|fault| failed(&fault))?;
@@ -56,9 +56,9 @@ pub(crate) async fn pack(args: &Args) -> Result<String, Failure> {
 
 fn store_paths(args: &Args) -> Result<BTreeMap<String, PathBuf>, Failure> {
     let mut paths = BTreeMap::new();
-    for (name, typed) in &args.systems {
-        let path =
-            source::absolute(typed).map_err(|why| rejected(name, &format!("{}: {why}", typed.display())))?;
+    for (name, argument) in &args.systems {
+        let path = source::absolute(argument)
+            .map_err(|why| rejected(name, &format!("{}: {why}", argument.display())))?;
         if !source::is_store_path(&path) || !path.exists() {
             return Err(rejected(
                 name,

@@ -17,13 +17,13 @@ fn rendered(service: &ServiceStatus, options: RenderOptions) -> String {
     text
 }
 
-fn many(count: usize) -> Vec<HostStatus> {
+fn numbered_hosts(count: usize) -> Vec<HostStatus> {
     (1..=count).map(|number| host(&format!("h{number}"))).collect()
 }
 
 #[test]
 fn large_fleet_is_grouped_and_outliers_are_listed() {
-    let mut hosts = many(30);
+    let mut hosts = numbered_hosts(30);
     hosts[4].availability = Availability::Out.into();
     hosts[4].trouble = "the probe does not pass".into();
     let text = rendered(&service(hosts), OPTIONS);
@@ -34,8 +34,11 @@ fn large_fleet_is_grouped_and_outliers_are_listed() {
 
 #[test]
 fn all_hosts_are_listed_if_few_or_requested() {
-    assert_eq!(rendered(&service(many(30)), RenderOptions { all: true, ..OPTIONS }).lines().count(), 30);
-    assert_eq!(rendered(&service(many(12)), OPTIONS).lines().count(), 12);
+    assert_eq!(
+        rendered(&service(numbered_hosts(30)), RenderOptions { all: true, ..OPTIONS }).lines().count(),
+        30
+    );
+    assert_eq!(rendered(&service(numbered_hosts(12)), OPTIONS).lines().count(), 12);
 }
 
 #[test]
@@ -44,9 +47,9 @@ fn long_names_align_within_terminal_width() {
     hosts[0].trouble =
         "the balancer does not answer, and says neither yes nor no for as long as it is asked".into();
     let text = rendered(&service(hosts), RenderOptions { width: Some(60), ..OPTIONS });
-    let at = |line: &str| line.find("in ").unwrap();
+    let state_column = |line: &str| line.find("in ").unwrap();
     let lines: Vec<&str> = text.lines().collect();
-    assert_eq!(at(lines[0]), at(lines[lines.len() - 1]), "{text}");
+    assert_eq!(state_column(lines[0]), state_column(lines[lines.len() - 1]), "{text}");
     assert!(text.lines().all(|line| columns(line) <= 60), "{text}");
     assert!(
         text.split_whitespace().collect::<Vec<_>>().join(" ").contains("says neither yes nor no for as long"),
@@ -78,20 +81,20 @@ fn terminating_host_shows_reason_without_undo() {
 
 #[test]
 fn staging_progress_is_shown_per_host_and_group() {
-    let at = |done| {
+    let progress = |done| {
         let paths = 40;
         let bytes = 80_000_000;
         let release = "r2".to_owned();
         Some(Staging { release, paths_done: done, paths, bytes_done: done * 2_000_000, bytes })
     };
-    let mut hosts = many(2);
-    hosts[0].staging = at(12);
+    let mut hosts = numbered_hosts(2);
+    hosts[0].staging = progress(12);
     hosts[1].staging = Some(Staging { release: "r2".into(), ..Default::default() });
     let text = rendered(&service(hosts), OPTIONS);
     assert!(text.contains("staging 12 of 40 paths, 24.0 of 80.0 MB\n"), "{text}");
     assert!(text.contains("staging\n"), "{text}");
-    let mut hosts = many(30);
-    hosts.iter_mut().zip(0..20).for_each(|(host, done)| host.staging = at(done));
+    let mut hosts = numbered_hosts(30);
+    hosts.iter_mut().zip(0..20).for_each(|(host, done)| host.staging = progress(done));
     let text = rendered(&service(hosts), OPTIONS);
     assert_eq!(text.lines().count(), 1, "{text}");
     assert!(text.contains("staging 190 of 800 paths, 380.0 of 1600.0 MB  h1, h2"), "{text}");
@@ -113,7 +116,7 @@ fn unsigned_host_row_omits_signature_count() {
 
 #[test]
 fn large_fleet_shows_restarts_and_highest_memory() {
-    let mut hosts = many(30);
+    let mut hosts = numbered_hosts(30);
     for (host, number) in hosts.iter_mut().zip(1_u64..) {
         let instance = api::v1::Instance { pid: Some(7), restarts: u32::from(number == 1), ended: None };
         let memory_bytes = Some(number * (50 << 20));

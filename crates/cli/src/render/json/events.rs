@@ -6,7 +6,7 @@ use api::{
 };
 use serde_json::{Value, json};
 
-use super::{migration_state, rollout_kind, snake, to_object, with_fields};
+use super::{migration_state, rollout_kind, snake_case, to_object, with_fields};
 
 /// Null for an event that this version does not know.
 pub(super) fn detail(event: &Event) -> Value {
@@ -31,8 +31,8 @@ pub(super) fn detail(event: &Event) -> Value {
             json!({ "fence": fence, "to": to })
         }
         Some(Detail::HostFailed(failure)) => {
-            let how = with_fields(to_object(failure), [("host", None), ("release", None)]);
-            json!({ "release": failure.release, "failure": how })
+            let details = with_fields(to_object(failure), [("host", None), ("release", None)]);
+            json!({ "release": failure.release, "failure": details })
         }
         Some(Detail::HostSettled(it)) => {
             let end = code::<v1::SettledWord>(it.end);
@@ -49,9 +49,9 @@ pub(super) fn detail(event: &Event) -> Value {
         Some(Detail::LevelRaised(level)) => json!({ "level": level }),
         // Other variants serialize as a message nested under the variant's name. Unwrap it.
         Some(other) => {
-            let mut named = to_object(other);
-            let fields = named.values_mut().next().filter(|fields| fields.is_object()).map(Value::take);
-            fields.unwrap_or(named.into())
+            let mut wrapper = to_object(other);
+            let fields = wrapper.values_mut().next().filter(|fields| fields.is_object()).map(Value::take);
+            fields.unwrap_or(wrapper.into())
         }
     };
     match fields {
@@ -63,7 +63,7 @@ pub(super) fn detail(event: &Event) -> Value {
 fn outcome(outcome: i32, by: Option<u64>) -> Value {
     match by {
         Some(by) => json!({ "superseded": { "by": by } }),
-        None => snake(&code::<v1::Outcome>(outcome)),
+        None => snake_case(&code::<v1::Outcome>(outcome)),
     }
 }
 
@@ -71,16 +71,18 @@ fn phase(phase: &v1::RolloutPhase) -> Value {
     match phase.word() {
         v1::RolloutWord::RollingBack => json!({ "rolling_back": { "by": phase.rolling_back_by } }),
         v1::RolloutWord::Halted => {
-            let during = snake(&code::<v1::RolloutWord>(phase.halted_during));
+            let during = snake_case(&code::<v1::RolloutWord>(phase.halted_during));
             json!({ "halted": { "during": during, "why": phase.halt.as_ref().map(halt) } })
         }
         v1::RolloutWord::Ended => {
             json!({ "ended": { "outcome": outcome(phase.outcome, phase.superseded_by) } })
         }
-        _ => snake(&code::<v1::RolloutWord>(phase.word)),
+        _ => snake_case(&code::<v1::RolloutWord>(phase.word)),
     }
 }
 
+/// Serializes the cause of a halt. `no_way_back` is a failure after a migration that may break the previous release.
+/// `set_back` means repeated infrastructure failures on a host.
 fn halt(halt: &v1::Halt) -> Value {
     match &halt.why {
         _ if let Some(failure) = &halt.backup_failed => json!({ "backup_failed": failure }),

@@ -4,8 +4,8 @@ use api::v1::event::Detail;
 use model::{
     Fence, Incarnation, Revision,
     fleet::{
-        Availability, Cause, Event as ModelEvent, EventKind, Evidence, Failure, Halt, Halting,
-        MigrationState, Operator, Outcome, PhaseKind, RolloutKind, RolloutPhase, Settled,
+        Availability, Cause, ChangeOutcome, Event as ModelEvent, EventKind, Evidence, Failure, Halt,
+        HaltedPhase, MigrationState, Operator, Outcome, PhaseKind, RolloutKind, RolloutPhase,
     },
     time::WallTime,
 };
@@ -45,16 +45,20 @@ fn kinds() -> Vec<EventKind> {
         EventKind::NotStaged { release: id(), reason: reason() },
         EventKind::Dropped { reason: reason() },
         EventKind::Granted { fence, to: Some(id()) },
-        EventKind::HostMoved { from: PhaseKind::Granted, to: PhaseKind::Draining, reason: Some(reason()) },
-        EventKind::HostMoved { from: PhaseKind::Granted, to: PhaseKind::Draining, reason: None },
+        EventKind::HostPhaseChanged {
+            from: PhaseKind::Granted,
+            to: PhaseKind::Draining,
+            reason: Some(reason()),
+        },
+        EventKind::HostPhaseChanged { from: PhaseKind::Granted, to: PhaseKind::Draining, reason: None },
         EventKind::HostFailed { release: Some(id()), failure },
-        EventKind::HostSettled { release: None, end: Settled::Abandoned { reason: reason() } },
-        EventKind::HostSettled { release: Some(id()), end: Settled::Parked },
+        EventKind::HostSettled { release: None, end: ChangeOutcome::Abandoned { reason: reason() } },
+        EventKind::HostSettled { release: Some(id()), end: ChangeOutcome::Parked },
         EventKind::Availability { availability: Availability::Unknown, reason: reason(), tail: "t".into() },
         EventKind::Quarantined { release: id(), reason: reason() },
         EventKind::QuarantineReleased { release: id(), by: by() },
         EventKind::LockBroken { lock: "slot of h1".into(), by: by() },
-        EventKind::Asked { what: "drain".into(), by: by() },
+        EventKind::OperatorAction { action: "drain".into(), by: by() },
         EventKind::Enrolled,
         EventKind::Departed { evidence: Evidence::Terminated },
         EventKind::Departed { evidence: Evidence::Removed(by()) },
@@ -68,7 +72,7 @@ fn kinds() -> Vec<EventKind> {
 
 fn states() -> Vec<EventKind> {
     let host = || "h1".parse().unwrap();
-    let halted = |why| RolloutPhase::Halted { during: Halting::Staging, why };
+    let halted = |why| RolloutPhase::Halted { during: HaltedPhase::Staging, why };
     let phases = [
         RolloutPhase::Queued,
         RolloutPhase::Rolling,
@@ -78,8 +82,8 @@ fn states() -> Vec<EventKind> {
         halted(Halt::Alarm { alarm: "errors".into() }),
         halted(Halt::Failed { host: host() }),
         halted(Halt::BackupFailed { host: host(), reason: "no space".into() }),
-        halted(Halt::NoWayBack { cause: "failed on h1".into() }),
-        halted(Halt::SetBack { host: host(), times: 5, reason: "too many open files".into() }),
+        halted(Halt::NoRevertPath { cause: "failed on h1".into() }),
+        halted(Halt::Setback { host: host(), times: 5, reason: "too many open files".into() }),
         RolloutPhase::Ended { outcome: Outcome::RolledBack },
     ];
     let migrations = [
@@ -91,7 +95,7 @@ fn states() -> Vec<EventKind> {
         MigrationState::Unknown { host: host(), reason: "why".into(), tail: "t".into() },
     ];
     let release = || "abc-web-2".parse().unwrap();
-    let moved = phases.map(|phase| EventKind::RolloutMoved { phase });
+    let moved = phases.map(|phase| EventKind::RolloutPhaseChanged { phase });
     let migrated = migrations.map(|state| EventKind::Migration { release: release(), state });
     moved.into_iter().chain(migrated).collect()
 }
@@ -111,18 +115,19 @@ fn to_proto(kind: EventKind) -> Event {
 #[test]
 fn event_json_has_recorded_fields() {
     for kind in kinds().into_iter().chain(states()) {
-        let shown = event(&to_proto(kind.clone()));
-        assert_eq!(shown["detail"], json!(kind));
-        assert_eq!((&shown["cursor"], &shown["rollout"]), (&json!("40.2"), &json!("r12")));
+        let rendered = event(&to_proto(kind.clone()));
+        assert_eq!(rendered["detail"], json!(kind));
+        assert_eq!((&rendered["cursor"], &rendered["rollout"]), (&json!("40.2"), &json!("r12")));
     }
 }
 
 #[test]
 fn unknown_event_kinds_and_values_are_preserved() {
     let newer = Event { kind: "moon_phase".into(), text: "the moon is full".into(), ..Event::default() };
-    let shown = event(&newer);
-    assert_eq!((&shown["kind"], &shown["detail"]), (&json!("moon_phase"), &Value::Null));
-    let moved = EventKind::HostMoved { from: PhaseKind::Granted, to: PhaseKind::Draining, reason: None };
+    let rendered = event(&newer);
+    assert_eq!((&rendered["kind"], &rendered["detail"]), (&json!("moon_phase"), &Value::Null));
+    let moved =
+        EventKind::HostPhaseChanged { from: PhaseKind::Granted, to: PhaseKind::Draining, reason: None };
     let mut newer = to_proto(moved);
     if let Some(Detail::HostMoved(moved)) = &mut newer.detail {
         moved.to = 99;

@@ -3,8 +3,8 @@
 use std::fmt::Write as _;
 
 use api::{
+    enum_label,
     v1::{Alarm, AlarmAction, Gate, GatePoint, Policy},
-    word,
 };
 use model::output;
 
@@ -25,7 +25,8 @@ pub(super) fn text(policy: &Policy) -> String {
 }
 
 pub(super) fn changes(before: &Policy, after: &Policy) -> Vec<String> {
-    let (mut old, mut lines) = (tables(before), Vec::new());
+    let mut old = tables(before);
+    let mut lines = Vec::new();
     for Table { kind, name, keys } in tables(after) {
         let Some(position) = old.iter().position(|it| (it.kind, it.name) == (kind, name)) else {
             lines.push(format!("{kind} {name}: added"));
@@ -53,7 +54,7 @@ fn gate(gate: &Gate) -> Table<'_> {
         (!items.is_empty()).then(|| format!("[{}]", items.join(", ")))
     };
     let keys = vec![
-        ("at", Some(quoted(&word::<GatePoint>(gate.at)))),
+        ("at", Some(quoted(&enum_label::<GatePoint>(gate.at)))),
         ("approvals", (0 < gate.approvals).then(|| gate.approvals.to_string())),
         ("self_approval", gate.self_approval.then(|| "true".to_owned())),
         ("open", list(&window.open)),
@@ -73,17 +74,17 @@ fn alarm(alarm: &Alarm) -> Table<'_> {
         ("url", alarm.url.as_deref().map(quoted)),
         ("program", alarm.program.as_deref().map(quoted)),
         ("lasting", Some(super::time(alarm.lasting_ms))),
-        ("then", Some(quoted(&word::<AlarmAction>(alarm.then)))),
+        ("then", Some(quoted(&enum_label::<AlarmAction>(alarm.then)))),
     ];
     Table { kind: "alarm", name: &alarm.name, keys }
 }
 
-/// A TOML string that the filters for terminals and CI logs leave unchanged.
+/// Quotes `text` as a TOML string, escaped so that output sanitizing for terminals and CI logs leaves it unchanged.
 fn quoted(text: &str) -> String {
     let value = toml::Value::from(text).to_string();
-    if output::without_commands(&output::neutral_lines(&value)) == value {
+    if output::without_commands(&output::sanitize_lines(&value)) == value {
         return value;
     }
     // These JSON escapes are also valid in TOML.
-    output::neutral_json(&serde_json::Value::from(text).to_string()).into_owned()
+    output::sanitize_json(&serde_json::Value::from(text).to_string()).into_owned()
 }

@@ -59,10 +59,11 @@ pub(super) fn between(before: &StatusResponse, current: &StatusResponse, options
     if before.stale && !current.stale {
         return status::status(current, options);
     }
-    let (old, new) = (comparable(before), comparable(current));
+    let old = comparable(before);
+    let new = comparable(current);
     let header = |status| status::header(status, options) + &status::notices(status, options);
     let mut text = if header(&old) == header(&new) { String::new() } else { header(current) };
-    // A stale status lacks holds and health, which must not read as if problems had ended.
+    // A stale status lacks holds and health. Do not compare it, or problems would seem to have ended.
     if current.stale {
         return text;
     }
@@ -71,7 +72,7 @@ pub(super) fn between(before: &StatusResponse, current: &StatusResponse, options
     }
     for (new, current) in new.with_system().zip(current.with_system()) {
         text += &match old.service(&new.service) {
-            Some(old) => Versions { old, new, current, options }.changes(),
+            Some(old) => ServiceDiff { old, new, current, options }.changes(),
             None => status::service_section(current, options),
         };
     }
@@ -81,20 +82,21 @@ pub(super) fn between(before: &StatusResponse, current: &StatusResponse, options
     text
 }
 
-/// `old` and `new` are compared. `current` is `new` with its timers, and is printed.
-struct Versions<'a> {
+/// Two states of one service. `old` and `new` have their timers cleared, and are compared. `current` is the same state
+/// as `new` with its timers intact, and is used for printing.
+struct ServiceDiff<'a> {
     old: &'a ServiceStatus,
     new: &'a ServiceStatus,
     current: &'a ServiceStatus,
     options: RenderOptions,
 }
 
-impl Versions<'_> {
+impl ServiceDiff<'_> {
     fn changes(&self) -> String {
-        let mut text = self.part(status::details);
+        let mut text = self.section_changes(status::details);
         self.hosts(&mut text);
         self.holds(&mut text);
-        text += &self.part(status::advice);
+        text += &self.section_changes(status::advice);
         let headline = status::headline(self.current, self.options.paint);
         if text.is_empty() && headline == status::headline(self.old, self.options.paint) {
             text
@@ -104,7 +106,7 @@ impl Versions<'_> {
     }
 
     /// Renders one section of a service's status, and returns the lines that are new.
-    fn part(&self, render: fn(&ServiceStatus, RenderOptions, &mut String)) -> String {
+    fn section_changes(&self, render: fn(&ServiceStatus, RenderOptions, &mut String)) -> String {
         let rendered = |service| {
             let mut text = String::new();
             render(service, self.options, &mut text);
@@ -117,7 +119,7 @@ impl Versions<'_> {
 
     fn hosts(&self, text: &mut String) {
         let paint = self.options.paint;
-        let shown = |host: &HostStatus, service| {
+        let render_host = |host: &HostStatus, service| {
             (
                 hosts::host_line(host, service, paint),
                 health::line(host, true, paint),
@@ -125,9 +127,9 @@ impl Versions<'_> {
             )
         };
         let mut old: BTreeMap<_, _> =
-            self.old.hosts.iter().map(|host| (&host.host, shown(host, self.old))).collect();
+            self.old.hosts.iter().map(|host| (&host.host, render_host(host, self.old))).collect();
         let pairs = self.new.hosts.iter().zip(&self.current.hosts);
-        let changed = pairs.filter(|(new, _)| old.remove(&new.host) != Some(shown(new, self.new)));
+        let changed = pairs.filter(|(new, _)| old.remove(&new.host) != Some(render_host(new, self.new)));
         let hosts = changed.map(|(_, current)| current.clone()).collect();
         hosts::lines(&ServiceStatus { hosts, ..self.current.clone() }, self.options, text);
         for host in old.keys() {
@@ -141,9 +143,9 @@ impl Versions<'_> {
         for group in hold_groups(&ended) {
             let _ = writeln!(text, "  {} {}", self.options.paint.good("ended:"), holds::reason(&group));
         }
-        let begun =
+        let added =
             only_in(&self.current.holds, &self.old.holds, |hold| (&hold.text, hold.waits_for_person()));
-        holds::lines(&begun, RenderOptions { detailed: false, ..self.options }, text);
+        holds::lines(&added, RenderOptions { detailed: false, ..self.options }, text);
     }
 }
 

@@ -51,7 +51,7 @@ impl<'a> StatusFeed<'a> {
     /// Reports that no agent responds. If the output is piped, prints one line per outage.
     pub(crate) fn unavailable(&mut self, error: &str) {
         let error = output::redact(error);
-        let warning = self.options.paint.bad(&format!("UNAVAILABLE, retrying: {}", output::neutral(&error)));
+        let warning = self.options.paint.bad(&format!("UNAVAILABLE, retrying: {}", output::sanitize(&error)));
         if self.redraws {
             screen::draw(&self.last, Some(&warning), &self.updated, self.options);
         } else if !self.is_unavailable {

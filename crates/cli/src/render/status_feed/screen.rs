@@ -10,7 +10,7 @@ use api::{
 
 use crate::render::{
     holds, hosts, lay_out, live,
-    paint::{columns, cut},
+    paint::{columns, truncate},
     status::{self, RenderOptions},
 };
 
@@ -40,13 +40,13 @@ pub(super) fn draw(status: &StatusResponse, warning: Option<&str>, updated: &str
     let (width, height) = live::size();
     let options = RenderOptions { width: Some(width), ..options };
     // A list of many unreachable agents must not fill the screen.
-    let mut lines = warning.map(|warning| split(&cut(warning, 2 * width), width)).unwrap_or_default();
+    let mut lines = warning.map(|warning| split(&truncate(warning, 2 * width), width)).unwrap_or_default();
     let room = height.saturating_sub(RESERVED_ROWS + total_rows(&lines, width));
     let detailed = split(&status::status(status, options), width);
     let fits = total_rows(&detailed, width) <= room;
     lines.extend(if fits { detailed } else { most_important(&summary(status, options), width, room) });
     let note = if fits { "" } else { "shortened to fit; " };
-    lines.push(options.paint.faint(&cut(&format!("{note}updated {updated}; Ctrl-C to quit"), width)));
+    lines.push(options.paint.faint(&truncate(&format!("{note}updated {updated}; Ctrl-C to quit"), width)));
 
     let mut text = HOME.to_owned();
     for line in &lines {
@@ -68,7 +68,8 @@ fn summary(status: &StatusResponse, options: RenderOptions) -> Vec<(Priority, St
     services.sort_by_key(|(state, _)| *state);
     for (state, mut service) in services {
         service.hosts.sort_by_key(|host| (host.change.is_none(), host.availability() == Availability::In));
-        let (mut host_lines, mut hold_lines) = (String::new(), String::new());
+        let mut host_lines = String::new();
+        let mut hold_lines = String::new();
         hosts::lines(&service, options, &mut host_lines);
         holds::lines(&service.holds, options, &mut hold_lines);
         status::advice(&service, options, &mut hold_lines);

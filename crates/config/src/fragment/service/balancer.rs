@@ -122,15 +122,15 @@ fn reject_other_kinds_keys(fragment: &BalancerFragment, section: &Section<'_>) {
         drain.location(),
         from.location(),
     ];
-    for (word, only) in KINDS.into_iter().filter(|(_, only)| only != kind) {
-        let locations: &[_] = match only {
+    for (kind_name, other_kind) in KINDS.into_iter().filter(|(_, other_kind)| other_kind != kind) {
+        let locations: &[_] = match other_kind {
             BalancerKind::Check => &check,
             BalancerKind::Program => &[fragment.command.location(), fragment.timeout.location()],
             BalancerKind::Aws => &[fragment.target_groups.location()],
             BalancerKind::Local => &[fragment.url.location(), fragment.group.location()],
         };
         for location in locations.iter().flatten() {
-            section.sink().at(location, format!("applies only to kind = {word:?}"));
+            section.sink().at(location, format!("applies only to kind = {kind_name:?}"));
         }
     }
 }
@@ -148,12 +148,17 @@ fn arn(value: &Value) -> Result<Arn, String> {
         "must be the ARN of a target group: arn:aws:elasticloadbalancing:REGION:ACCOUNT:targetgroup/NAME/ID";
     let mut parts = text.split(':');
     let mut next = || parts.next().unwrap_or_default();
-    let (arn, partition, service, region, account, what) = (next(), next(), next(), next(), next(), next());
+    let arn = next();
+    let partition = next();
+    let service = next();
+    let region = next();
+    let account = next();
+    let resource = next();
     let rest = parts.next();
-    let named: Vec<&str> = what.split('/').collect();
+    let segments: Vec<&str> = resource.split('/').collect();
     let is_valid =
         |part: &str| !part.is_empty() && part.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
-    let ["targetgroup", name, id] = named[..] else { return Err(expected.into()) };
+    let ["targetgroup", name, id] = segments[..] else { return Err(expected.into()) };
     let all = [partition, region, account, name, id];
     if arn == "arn" && service == "elasticloadbalancing" && rest.is_none() && all.into_iter().all(is_valid) {
         return Ok(Arn { region: region.to_owned(), name: name.to_owned(), text: text.clone() });

@@ -31,8 +31,8 @@ pub(crate) fn read(mut section: Section<'_>) -> ChannelFragment {
 
 fn address(value: &Value) -> Result<Address, String> {
     let text = text(value)?;
-    if ADDRESS_LIMIT_BYTES < text.len() {
+    if text.len() > ADDRESS_LIMIT_BYTES {
         return Err(format!("must be at most {ADDRESS_LIMIT_BYTES} bytes long"));
     }
-    text.parse().map_err(|wrong: InvalidAddress| wrong.to_string())
+    text.parse().map_err(|error: InvalidAddress| error.to_string())
 }

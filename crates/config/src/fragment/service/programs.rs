@@ -36,7 +36,7 @@ pub(crate) struct LimitsFragment {
     pub(crate) cpu_weight: Field<u64>,
 }
 
-/// Whether the keeper holds the socket, by the value of `socket`.
+/// The values of the `socket` key, each with whether the keeper opens the listening socket (socket activation).
 pub(crate) const SOCKETS: [(&str, bool); 2] = [("own", false), ("held", true)];
 
 /// The keeper must be able to start a program under this limit.
@@ -78,11 +78,11 @@ pub(crate) fn limits(mut section: Section<'_>) -> LimitsFragment {
 }
 
 fn release_command(value: &Value) -> Result<Vec<String>, String> {
-    let words = command(value)?;
-    let program = Path::new(&words[0]);
+    let argv = command(value)?;
+    let program = Path::new(&argv[0]);
     let is_inside = program.components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir));
     if is_inside && program.file_name().is_some() {
-        return Ok(words);
+        return Ok(argv);
     }
     Err("the program must be a path relative to the release, without `..`, such as \"bin/worker\"".into())
 }

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use model::signature::PEOPLE_LIMIT;
+use model::signature::MAX_REQUIRED_SIGNERS;
 
 use crate::{
     fragment::absolute_path,
@@ -16,7 +16,7 @@ pub(crate) struct SignaturesFragment {
 }
 
 pub(crate) fn read(mut section: Section<'_>) -> SignaturesFragment {
-    let people = section.read("people", number(1..=PEOPLE_LIMIT));
+    let people = section.read("people", number(1..=MAX_REQUIRED_SIGNERS));
     let signers = section.read("signers", absolute_path);
     section.finish(|_| None);
     SignaturesFragment { people, signers }

@@ -39,11 +39,13 @@ pub(super) fn balancer(
     }
 }
 
-/// The timing has no defaults: a value below the balancer's own would stop a process that still receives requests.
+/// Resolves a `check` balancer. `interval`, `fall` and `rise` have no defaults: with values below the balancer's own,
+/// the agent would stop a process that still receives requests.
 fn check(fragment: CheckFragment, service_ip: Option<IpAddr>, sink: &Sink) -> Option<CheckBalancer> {
     let port = fragment.port.required(sink);
     let interval = fragment.interval.required(sink);
-    let (fall, rise) = (fragment.fall.required(sink), fragment.rise.required(sink));
+    let fall = fragment.fall.required(sink);
+    let rise = fragment.rise.required(sink);
     Some(CheckBalancer {
         listen: SocketAddr::new(fragment.address.optional()?.or(service_ip)?, port?),
         interval: interval?,
@@ -73,13 +75,13 @@ fn aws(fragment: BalancerFragment, ports: Option<(u16, u16)>, sink: &Sink) -> Op
 
 fn target_group(fragment: GroupFragment, ports: Option<(u16, u16)>, sink: &Sink) -> Option<TargetGroup> {
     let arn = fragment.arn.required(sink);
-    let (own, instances) = ports?;
+    let (service_port, instances) = ports?;
     if let Some((port, location)) = fragment.port.present()
         && port.checked_add(instances - 1).is_none()
     {
         sink.at(location, format!("leaves no room for {instances} instances: the highest port is 65535"));
     }
-    let port = fragment.port.or(own);
+    let port = fragment.port.or(service_port);
     let arn = arn?;
     Some(TargetGroup { arn: arn.text, region: arn.region, name: arn.name, port: port? })
 }

@@ -26,7 +26,7 @@ impl Client {
     pub(super) async fn connect(url: &str) -> Result<Self> {
         let endpoint = Endpoint::from_shared(url.to_owned())?.tcp_nodelay(true);
         let mut client = Self { grpc: Grpc::new(endpoint.connect().await?), lease: 0 };
-        let response = client.call("/etcdserverpb.Lease/LeaseGrant", number(1, LEASE_S)).await?;
+        let response = client.call("/etcdserverpb.Lease/LeaseGrant", encode_number(1, LEASE_S)).await?;
         client.lease = match field(&response, 2) {
             Some(Field::Number(lease)) => lease,
             _ => anyhow::bail!("missing lease id in the response"),
@@ -36,7 +36,7 @@ impl Client {
 
     /// Waits for the lock, and returns the key to unlock it with.
     pub(super) async fn lock(&mut self) -> Result<Vec<u8>> {
-        let request = [text(1, LOCK_NAME), number(2, self.lease)].concat();
+        let request = [encode_bytes(1, LOCK_NAME), encode_number(2, self.lease)].concat();
         let response = self.call("/v3lockpb.Lock/Lock", request).await?;
         match field(&response, 2) {
             Some(Field::Text(key)) => Ok(key.to_vec()),
@@ -45,7 +45,7 @@ impl Client {
     }
 
     pub(super) async fn unlock(&mut self, key: &[u8]) -> Result<()> {
-        self.call("/v3lockpb.Lock/Unlock", text(1, key)).await.map(drop)
+        self.call("/v3lockpb.Lock/Unlock", encode_bytes(1, key)).await.map(drop)
     }
 
     async fn call(&mut self, path: &'static str, message: Vec<u8>) -> Result<Vec<u8>> {
@@ -102,7 +102,7 @@ enum Field<'a> {
     Text(&'a [u8]),
 }
 
-fn varint(mut value: u64, to: &mut Vec<u8>) {
+fn put_varint(mut value: u64, to: &mut Vec<u8>) {
     while value >= 0x80 {
         to.push((value & 0x7f) as u8 | 0x80);
         value >>= 7;
@@ -110,17 +110,17 @@ fn varint(mut value: u64, to: &mut Vec<u8>) {
     to.push(value as u8);
 }
 
-fn number(tag: u64, value: u64) -> Vec<u8> {
+fn encode_number(tag: u64, value: u64) -> Vec<u8> {
     let mut message = Vec::new();
-    varint(tag << 3, &mut message);
-    varint(value, &mut message);
+    put_varint(tag << 3, &mut message);
+    put_varint(value, &mut message);
     message
 }
 
-fn text(tag: u64, value: &[u8]) -> Vec<u8> {
+fn encode_bytes(tag: u64, value: &[u8]) -> Vec<u8> {
     let mut message = Vec::new();
-    varint(tag << 3 | 2, &mut message);
-    varint(value.len() as u64, &mut message);
+    put_varint(tag << 3 | 2, &mut message);
+    put_varint(value.len() as u64, &mut message);
     message.extend_from_slice(value);
     message
 }
@@ -166,7 +166,7 @@ mod tests {
 
     #[test]
     fn encoded_fields_round_trip() {
-        let message = [text(1, b"slot"), number(2, 7_587_878_123_456_789)].concat();
+        let message = [encode_bytes(1, b"slot"), encode_number(2, 7_587_878_123_456_789)].concat();
         assert_eq!(field(&message, 1), Some(Field::Text(b"slot")));
         assert_eq!(field(&message, 2), Some(Field::Number(7_587_878_123_456_789)));
         assert_eq!(field(&message, 3), None);

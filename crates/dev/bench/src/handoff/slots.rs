@@ -4,23 +4,23 @@ use std::{collections::BTreeSet, time::SystemTime};
 
 use crate::{agentlog::Line, fixture::since, stats::Samples};
 
-/// The log message for a proposed report.
-const REPORTS: &str = "reports";
-/// The log message for a granted change.
-const ASSIGNED: &str = "is assigned a change";
+/// The message that an agent logs when it sends a report. A `Changed` report frees the host's slot.
+const REPORT_MESSAGE: &str = "reports";
+/// The message that an agent logs when its host is granted a slot.
+const GRANT_MESSAGE: &str = "is assigned a change";
 
-/// The times from each release of a slot to the next grant, within these rollouts.
+/// The times from when a host frees its slot until the next host is granted it, within the given rollouts.
 pub(super) fn handoffs(mut lines: Vec<Line>, rollouts: &[u64]) -> Samples {
     lines.sort_by_key(|line| line.at);
-    let mut seen = BTreeSet::new();
+    let mut seen_fences = BTreeSet::new();
     let mut samples = Samples::default();
     let mut current: Option<u64> = None;
     let mut released: Option<SystemTime> = None;
     for Line { at, fields } in lines {
         match (fields.message.as_str(), fields.report, fields.fence, fields.rollout) {
-            (REPORTS, Some(report), _, _) if report.starts_with("Changed") => released = Some(at),
-            (ASSIGNED, _, Some(fence), Some(rollout)) if seen.insert(fence.clone()) => {
-                // The first grant of a rollout follows no release.
+            (REPORT_MESSAGE, Some(report), _, _) if report.starts_with("Changed") => released = Some(at),
+            (GRANT_MESSAGE, _, Some(fence), Some(rollout)) if seen_fences.insert(fence.clone()) => {
+                // The first grant of a rollout is not a handoff, because no host has freed a slot for it.
                 if let Some(released) = released.take()
                     && current == Some(rollout)
                     && rollouts.contains(&rollout)

@@ -1,4 +1,5 @@
-//! Switches all monitoring on for a fleet, and uses it: scrapes, a polled status, and two HTTPS receivers.
+//! Enables and exercises all monitoring of a fleet: scrapes metrics, polls the status, and receives notifications for
+//! two HTTPS targets.
 
 use std::{convert::Infallible, fs, sync::Arc, time::Duration};
 
@@ -18,7 +19,7 @@ use crate::fixture::Fixture;
 
 const METRICS_PORT: u16 = 7102;
 pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// Agents load these too, as they do in production.
+/// The system's root certificates. Agents load them along with the test certificate, as they would in production.
 const SYSTEM_ROOTS: &str = "/etc/ssl/certs/ca-certificates.crt";
 
 /// The server behind both notification targets. It stops when this is dropped.
@@ -76,8 +77,8 @@ async fn respond(listener: &TcpListener, acceptor: &TlsAcceptor) -> Result<()> {
     stream.read_line(&mut String::new()).await?;
     stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await?;
     stream.flush().await?;
-    // Closing with unread data would reset the connection. The agent may close without a TLS alert, which is an
-    // error here.
+    // Read the rest of the request, because closing with unread data would reset the connection. Errors are ignored:
+    // the read fails if the agent closes without a TLS alert.
     let _ = stream.read_to_end(&mut Vec::new()).await;
     Ok(())
 }

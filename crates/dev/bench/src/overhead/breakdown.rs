@@ -14,15 +14,15 @@ use crate::fixture::{CompletedRollout, since};
 /// A kind of overhead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Gap {
-    /// From the push until the first host leaves: staging, migrating, the first grant.
+    /// From the push until the first host leaves the balancer. Covers staging, migrating and the first grant.
     First,
-    /// From the end of a host's soak until the next host of its slot leaves.
+    /// From the end of a host's soak until the host that takes over its slot leaves the balancer.
     HandOver,
     /// From the end of the drain until the old process gets its stop signal.
     Stop,
-    /// From the end of the old process until the new program begins: verifying and exec.
+    /// From the exit of the old process until the new one starts. Covers verifying the release, and `exec`.
     Start,
-    /// From the first answer to a health check until it is registered.
+    /// From when the new process can answer health checks until the host is registered with the balancer.
     Join,
     /// From the end of the last soak until the client sees the result.
     Last,
@@ -82,29 +82,29 @@ impl HostTimes {
 impl Breakdown {
     /// Computes the breakdown from the service's timeline and the balancer's state changes.
     pub(crate) fn of(
-        rolled: &CompletedRollout,
+        rollout: &CompletedRollout,
         marks: &[Mark],
         target_changes: &[Change],
         slots: usize,
         soak: Duration,
     ) -> Result<Self> {
-        let during = rolled.pushed..=rolled.ended;
+        let during = rollout.pushed..=rollout.ended;
         let mut hosts: BTreeMap<&str, ()> = BTreeMap::new();
         hosts.extend(
             marks.iter().filter(|mark| during.contains(&mark.at)).map(|mark| (mark.host.as_str(), ())),
         );
         let all_times = hosts.into_keys().map(|host| {
-            let host_times = host_times(rolled, host, marks, target_changes);
+            let host_times = host_times(rollout, host, marks, target_changes);
             host_times
-                .with_context(|| format!("the timeline of {host} in rollout {} is not complete", rolled.id))
+                .with_context(|| format!("the timeline of {host} in rollout {} is not complete", rollout.id))
         });
         let mut all_times = all_times.collect::<Result<Vec<HostTimes>>>()?;
         all_times.sort_by_key(|host| host.left);
         let service_time: Vec<Duration> = all_times.iter().map(|host| host.service_time(soak)).collect();
         Ok(Self {
-            wall: rolled.took(),
+            wall: rollout.took(),
             ideal: ideal(&service_time, slots),
-            gaps: gaps(rolled, &all_times, slots, soak),
+            gaps: gaps(rollout, &all_times, slots, soak),
             service_time,
         })
     }
@@ -114,23 +114,23 @@ impl Breakdown {
     }
 
     pub(super) fn gaps_of(&self, gap: Gap) -> impl Iterator<Item = Duration> {
-        self.gaps.iter().filter(move |(which, _)| *which == gap).map(|(_, took)| *took)
+        self.gaps.iter().filter(move |(kind, _)| *kind == gap).map(|(_, took)| *took)
     }
 }
 
 /// The timestamps of one host, or `None` if any is missing.
 fn host_times(
-    rolled: &CompletedRollout,
+    rollout: &CompletedRollout,
     host: &str,
     marks: &[Mark],
     target_changes: &[Change],
 ) -> Option<HostTimes> {
     let time_of = |moment| {
-        let is_match = |mark: &&Mark| mark.host == host && mark.moment == moment && mark.at >= rolled.pushed;
+        let is_match = |mark: &&Mark| mark.host == host && mark.moment == moment && mark.at >= rollout.pushed;
         marks.iter().find(is_match).map(|mark| mark.at)
     };
     let mut host_changes =
-        target_changes.iter().filter(|change| change.host.as_str() == host && change.at >= rolled.pushed);
+        target_changes.iter().filter(|change| change.host.as_str() == host && change.at >= rollout.pushed);
     let out = [TargetState::Draining, TargetState::Absent];
     let left = host_changes.by_ref().find(|change| out.contains(&change.state))?;
     let drained = if left.state == TargetState::Absent {
@@ -166,7 +166,7 @@ fn ideal(service_time: &[Duration], slots: usize) -> Duration {
 }
 
 fn gaps(
-    rolled: &CompletedRollout,
+    rollout: &CompletedRollout,
     all_times: &[HostTimes],
     slots: usize,
     soak: Duration,
@@ -178,7 +178,7 @@ fn gaps(
         gaps.push((Gap::Start, since(host.stopped, host.began)));
         gaps.push((Gap::Join, since(host.listening, host.registered)));
         if number < slots {
-            gaps.push((Gap::First, since(rolled.pushed, host.left)));
+            gaps.push((Gap::First, since(rollout.pushed, host.left)));
             continue;
         }
         // A slot is free once the whole first wave and at least `number - slots + 1` hosts have finished.
@@ -188,7 +188,7 @@ fn gaps(
         gaps.push((Gap::HandOver, since(freed, host.left)));
     }
     if let Some(last) = all_times.iter().map(soaked).max() {
-        gaps.push((Gap::Last, since(last, rolled.ended)));
+        gaps.push((Gap::Last, since(last, rollout.ended)));
     }
     gaps
 }
@@ -226,8 +226,8 @@ mod tests {
         let (second, later) = host("h2", 170);
         marks.extend(second);
         changes.extend(later);
-        let rolled = CompletedRollout { pushed: at(100), ended: at(230), id: 1 };
-        let breakdown = Breakdown::of(&rolled, &marks, &changes, 1, Duration::from_millis(10)).unwrap();
+        let rollout = CompletedRollout { pushed: at(100), ended: at(230), id: 1 };
+        let breakdown = Breakdown::of(&rollout, &marks, &changes, 1, Duration::from_millis(10)).unwrap();
         assert_eq!(breakdown.service_time, [Duration::from_millis(50); 2]);
         assert_eq!(
             (breakdown.wall, breakdown.ideal),
@@ -249,7 +249,7 @@ mod tests {
     #[test]
     fn incomplete_timeline_is_an_error() {
         let (marks, changes) = host("h1", 105);
-        let rolled = CompletedRollout { pushed: at(100), ended: at(230), id: 1 };
-        assert!(Breakdown::of(&rolled, &marks[..3], &changes, 1, Duration::ZERO).is_err());
+        let rollout = CompletedRollout { pushed: at(100), ended: at(230), id: 1 };
+        assert!(Breakdown::of(&rollout, &marks[..3], &changes, 1, Duration::ZERO).is_err());
     }
 }

@@ -34,6 +34,7 @@ pub(super) enum Tool {
     Ansible,
 }
 
+/// One of the compared tools, and the fleet that it deploys to.
 pub(super) struct Peer {
     pub(super) tool: Tool,
     pub(super) fixture: Fixture,
@@ -42,7 +43,7 @@ pub(super) struct Peer {
 }
 
 /// Ansible's version, if it is installed.
-pub(super) fn ansible() -> Option<String> {
+pub(super) fn ansible_version() -> Option<String> {
     let output = std::process::Command::new("ansible-playbook")
         .arg("--version")
         .env("LC_ALL", "C.UTF-8")
@@ -53,14 +54,14 @@ pub(super) fn ansible() -> Option<String> {
 
 impl Peer {
     /// A fleet with a first release in service.
-    pub(super) async fn serving(run: &Run, tool: Tool, hosts: usize) -> Result<Self> {
+    pub(super) async fn start(run: &Run, tool: Tool, hosts: usize) -> Result<Self> {
         let fixture = Fixture::unstarted(&run.dir, FleetOptions { hosts, ..FleetOptions::default() }).await?;
         let mut peer =
             Self { tool, fixture, recovery_timeout: Duration::from_secs(if run.quick { 1 } else { 10 }) };
         let first = peer.fixture.release("first", super::SERVICE)?;
         if tool == Tool::Deployinator {
-            peer.fixture.form().await?;
-            peer.fixture.roll(0, &first, &policy(1, super::SOAK)).await?;
+            peer.fixture.start_cluster().await?;
+            peer.fixture.roll_out(0, &first, &policy(1, super::SOAK)).await?;
         } else {
             peer.install(&first)?;
             let output = peer.command_of(Tool::Script, &first).output().await?;
@@ -122,18 +123,18 @@ impl Peer {
     }
 
     /// The number of hosts out of service.
-    pub(super) fn out(&self) -> usize {
+    pub(super) fn hosts_out(&self) -> usize {
         let targets = self.fixture.balancer.targets(SERVICE);
         self.fixture.fleet.agents.len()
             - targets.iter().filter(|target| target.state == TargetState::InService).count()
     }
 
     /// Waits for all hosts to return to service. Returns how many are still out at the timeout.
-    pub(super) async fn out_after(&self, recovery_timeout: Duration) -> usize {
+    pub(super) async fn hosts_out_after(&self, recovery_timeout: Duration) -> usize {
         let began = Instant::now();
-        while self.out() > 0 && began.elapsed() < recovery_timeout {
+        while self.hosts_out() > 0 && began.elapsed() < recovery_timeout {
             sleep(Duration::from_millis(20)).await;
         }
-        self.out()
+        self.hosts_out()
     }
 }

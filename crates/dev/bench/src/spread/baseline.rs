@@ -45,13 +45,13 @@ impl Origin {
         .await
     }
 
-    /// Returns when the port is free again.
+    /// Kills the server, and returns when its port is free again.
     pub(super) async fn stop(mut self) -> Result<()> {
         self.server.kill().await.context("stop the web server")
     }
 }
 
-/// An rsync daemon on each of the first hosts.
+/// The rsync baseline: one rsync daemon for each receiving host, which the client copies to.
 pub(super) struct Rsync<'a> {
     network: &'a Network,
     daemons: Vec<Child>,
@@ -91,7 +91,7 @@ impl<'a> Rsync<'a> {
     }
 }
 
-/// Runs the commands in parallel.
+/// Runs the commands in parallel, and returns the time until all have finished.
 pub(super) async fn time_all(commands: impl Iterator<Item = Command>) -> Result<Duration> {
     let began = Instant::now();
     let mut running: JoinSet<_> = commands.map(|mut it| async move { output(&mut it).await }).collect();

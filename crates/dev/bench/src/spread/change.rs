@@ -1,4 +1,4 @@
-//! The bytes on the client's link for a small change in a release of many files.
+//! Measures the client's traffic when it pushes a small change to a release of many files.
 
 use std::fs;
 
@@ -26,7 +26,7 @@ pub(super) async fn measure(run: &Run, section: &mut Section) -> Result<()> {
     payload::text(&release, 0..files, 1)?;
     fs::write(&policy, "soak = \"1s\"\n")?;
     let cluster = Cluster::start(run, &network).await?;
-    // Only a completed release is used as the base of an upload.
+    // Wait for the rollout: an upload can only skip the files of a release whose rollout has completed.
     output(cluster.cli("push").arg(&release).args(["--wait", "--policy"]).arg(&policy)).await?;
     let daemon = Rsync::start(&network, 1, dir.path()).await?;
     daemon.copy_to_all(&release).await?;
@@ -41,9 +41,9 @@ pub(super) async fn measure(run: &Run, section: &mut Section) -> Result<()> {
     let ours = network.client.traffic_since(before)?;
 
     let ratio = ours.sent as f64 / rsync.sent as f64;
-    let what =
+    let label =
         format!("{CHANGED_FILES} of {files} files changed: bytes uploaded, divided by those of `rsync`");
-    let figure = Figure::new(what, format!("{ratio:.2}"), 1);
+    let figure = Figure::new(label, format!("{ratio:.2}"), 1);
     section.figures.push(figure.number(ratio, "ratio").target("≤ 1", ratio <= 1.0));
     let mut table =
         Table::new("The client's traffic for that change", ["command", "sent", "received", "total"]);

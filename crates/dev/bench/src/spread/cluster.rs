@@ -1,5 +1,5 @@
-//! Agents with TLS, one in each host's namespace. This process is outside their network, so it uses the command
-//! line and their logs.
+//! Runs agents with TLS, one in each host's network namespace. The benchmark process cannot reach that network, so it
+//! runs the CLI there and reads the agents' log files.
 
 use std::{
     ffi::OsStr,
@@ -30,17 +30,17 @@ use super::{
 };
 use crate::{Run, agentlog};
 
-/// Log messages.
+/// Messages to look for in the agents' logs.
 pub(super) const RECEIVED: &str = "received a release from other hosts";
 pub(super) const ELECTED: &str = "this agent leads";
 pub(super) const INTERRUPTED: &str = "a transfer from another host was interrupted";
-/// The start of a logged report.
+/// The start of the report that an agent logs when it has staged a release.
 pub(super) const STAGED: &str = "Staged {";
 
-/// A new cluster is still adding voters when all hosts have enrolled.
+/// The delay before measuring, because a new cluster is still adding voters after all hosts have enrolled.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
 
-/// Dropping it ends its processes and removes its files.
+/// A running fleet on a [`Network`]. Dropping it kills its processes and removes its files.
 pub(super) struct Cluster<'a> {
     pub(super) fleet: Fleet,
     network: &'a Network,
@@ -49,12 +49,13 @@ pub(super) struct Cluster<'a> {
 
 impl<'a> Cluster<'a> {
     pub(super) async fn start(run: &Run, network: &'a Network) -> Result<Self> {
-        // The hosts share the client's file system, and would otherwise read the release in place.
+        // Allow only uploads and HTTP. The hosts share the client's file system, and would otherwise read the release
+        // in place.
         Self::start_with(run, network, format!("sources = [\"upload\", \"http://{CLIENT_ADDRESS}/\"]\n"))
             .await
     }
 
-    /// `service` has further lines for the service's table.
+    /// Starts the agents, with the TOML lines in `service` added to the service's configuration.
     pub(super) async fn start_with(run: &Run, network: &'a Network, service: String) -> Result<Self> {
         let options = FleetOptions {
             hosts: network.hosts.len(),
@@ -65,7 +66,7 @@ impl<'a> Cluster<'a> {
             ..FleetOptions::default()
         };
         let dir = scratch_dir(run)?;
-        // The service may have its own account.
+        // The service may run as another user, who needs access to this directory.
         fs::set_permissions(dir.path(), Permissions::from_mode(0o755))?;
         let mut cluster = Self { fleet: Fleet::new(dir.path(), &options, Programs::find()?)?, network, dir };
         for (agent, host) in cluster.fleet.agents.iter_mut().zip(&network.hosts) {
@@ -82,7 +83,7 @@ impl<'a> Cluster<'a> {
     }
 
     async fn has_formed(&mut self) -> Result<bool> {
-        if let Some((host, status)) = self.fleet.ended() {
+        if let Some((host, status)) = self.fleet.first_exited() {
             bail!("the agent of {host} exited: {status}\n{}", self.fleet.log_tail(&host));
         }
         let Ok(status) = output(self.cli("status").args(["--output", "json"])).await else {
@@ -101,7 +102,7 @@ impl<'a> Cluster<'a> {
         command
     }
 
-    /// Pushes a release. Returns when the upload ended, if there was one.
+    /// Pushes a release. Returns the time at which the upload finished, or `None` if nothing was uploaded.
     pub(super) async fn push(&self, source: impl AsRef<OsStr>) -> Result<Option<SystemTime>> {
         let mut command = self.cli("push");
         command.arg(source).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -119,15 +120,15 @@ impl<'a> Cluster<'a> {
         Ok(uploaded)
     }
 
-    /// Waits until every agent has logged one of these texts. Unlike a call, this adds no traffic.
+    /// Waits until every agent has logged one of these texts. Unlike an API call, reading logs adds no traffic.
     pub(super) async fn wait_for_logs(&self, texts: &[&str]) -> Result<()> {
         for agent in &self.fleet.agents {
             let logged = async || {
                 let log = fs::read_to_string(&agent.log)?;
                 Ok(texts.iter().any(|text| log.contains(&format!("\"{text}"))))
             };
-            let what = format!("{} has the release", agent.host);
-            wait_until(&what, logged).await.with_context(|| self.fleet.log_tail(&agent.host))?;
+            let description = format!("{} has the release", agent.host);
+            wait_until(&description, logged).await.with_context(|| self.fleet.log_tail(&agent.host))?;
         }
         Ok(())
     }

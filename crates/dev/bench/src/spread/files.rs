@@ -26,7 +26,7 @@ use crate::{
 };
 
 const HOSTS: usize = 3;
-/// The name of each transfer method, and its lines in the service's table.
+/// The name of each transfer method, and the TOML lines that select it in the service's configuration.
 const METHODS: [(&str, &str); 3] = [
     ("upload", "sources = ['upload']\n"),
     ("upload, with `user`", "sources = ['upload']\nuser = 'nobody'\n"),
@@ -57,27 +57,29 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
         let root = dir.path().join("release");
         payload::dependencies(&root, 0..files, 1)?;
         let release = format!("{files} files, {:.0} MB", megabytes(&root).await?);
-        let mut theirs = Vec::new();
+        let mut baseline = Vec::new();
         let mut ours = METHODS.map(|_| Vec::new());
         for _ in 0..rounds {
-            theirs.push(with_rsync(run, &network, &root).await?);
+            baseline.push(with_rsync(run, &network, &root).await?);
             for ((_, service), costs) in METHODS.iter().zip(&mut ours) {
                 costs.push(with_agents(run, &network, &root, files, service).await?);
             }
         }
-        let theirs = Cost::median(&theirs);
+        let baseline = Cost::median(&baseline);
         for ((method, _), costs) in METHODS.iter().zip(&ours) {
             let ours = Cost::median(costs);
             table.row(ours.row(&release, method));
             for (case, ratio) in [
-                ("whole", ours.whole_s / theirs.whole_s),
-                ("one file changed", ours.change_s / theirs.change_s),
+                ("whole", ours.whole_s / baseline.whole_s),
+                ("one file changed", ours.change_s / baseline.change_s),
             ] {
-                let what = format!("{files} files, {method}, {case}: time, divided by that of `rsync`");
-                section.figures.push(Figure::new(what, format!("{ratio:.2}"), rounds).number(ratio, "ratio"));
+                let label = format!("{files} files, {method}, {case}: time, divided by that of `rsync`");
+                section
+                    .figures
+                    .push(Figure::new(label, format!("{ratio:.2}"), rounds).number(ratio, "ratio"));
             }
         }
-        table.row(theirs.row(&release, "`rsync`"));
+        table.row(baseline.row(&release, "`rsync`"));
     }
     section.tables.push(table);
     Ok(section)
@@ -85,11 +87,11 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
 
 impl Cost {
     fn median(costs: &[Self]) -> Self {
-        let of = |part: fn(&Self) -> f64| median(costs.iter().map(part));
+        let median_of = |part: fn(&Self) -> f64| median(costs.iter().map(part));
         Self {
-            whole_s: of(|it| it.whole_s),
-            change_s: of(|it| it.change_s),
-            change_mb: of(|it| it.change_mb),
+            whole_s: median_of(|it| it.whole_s),
+            change_s: median_of(|it| it.change_s),
+            change_mb: median_of(|it| it.change_mb),
         }
     }
 

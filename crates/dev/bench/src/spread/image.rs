@@ -24,7 +24,8 @@ use crate::{
     stats::{Samples, median, ms},
 };
 
-/// `cargo xtask bench` sets it to a folder from debootstrap, if it runs as root.
+/// The environment variable with the path of a Debian root file system, the image's base layer. `cargo xtask bench`
+/// creates that folder with debootstrap and sets the variable, if it runs as root.
 const BASE_VARIABLE: &str = "BENCH_DEBIAN_ROOT";
 const HOSTS: usize = 3;
 const REGISTRY_PORT: u16 = 5000;
@@ -41,7 +42,7 @@ const BUILD: &str = "umoci init --layout layout; umoci new --image layout:base
 #[derive(Clone, Copy)]
 struct Cost {
     time: Duration,
-    /// On all links together.
+    /// The bytes sent on all links together.
     bytes: u64,
 }
 
@@ -69,9 +70,9 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
     for round in 1..=rounds {
         eprintln!("  round {round} of {rounds}");
         let network = Network::new(HOSTS).await?;
-        let theirs = with_registry(run, &network, &archives).await?;
+        let baseline = with_registry(run, &network, &archives).await?;
         let ours = with_agents(run, &network, &archives, &mut starts).await?;
-        for (case, ((upload, pull), ours)) in theirs.into_iter().zip(ours).enumerate() {
+        for (case, ((upload, pull), ours)) in baseline.into_iter().zip(ours).enumerate() {
             costs[case].push(Costs { ours, upload, pull });
         }
     }
@@ -91,10 +92,10 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
 fn report(case: &str, costs: &[Costs], section: &mut Section, table: &mut Table) {
     let time = |cost: Cost| cost.time.as_secs_f64();
     let bytes = |cost: Cost| cost.bytes as f64;
-    for (what, of) in [("time", time as fn(Cost) -> f64), ("bytes", bytes)] {
-        let ratio = median(costs.iter().map(|it| of(it.ours) / (of(it.upload) + of(it.pull))));
-        let what = format!("{case}: {what}, divided by that with a registry");
-        section.figures.push(Figure::new(what, format!("{ratio:.2}"), costs.len()).number(ratio, "ratio"));
+    for (metric_name, metric) in [("time", time as fn(Cost) -> f64), ("bytes", bytes)] {
+        let ratio = median(costs.iter().map(|it| metric(it.ours) / (metric(it.upload) + metric(it.pull))));
+        let label = format!("{case}: {metric_name}, divided by that with a registry");
+        section.figures.push(Figure::new(label, format!("{ratio:.2}"), costs.len()).number(ratio, "ratio"));
     }
     let methods = [
         ("`deployinator push ARCHIVE`", (|it| it.ours) as fn(&Costs) -> Cost),
@@ -103,7 +104,7 @@ fn report(case: &str, costs: &[Costs], section: &mut Section, table: &mut Table)
     ];
     for (method, cost) in methods {
         let [seconds, sent] =
-            [time as fn(Cost) -> f64, bytes].map(|of| median(costs.iter().map(cost).map(of)));
+            [time as fn(Cost) -> f64, bytes].map(|metric| median(costs.iter().map(cost).map(metric)));
         table.row([
             case.to_owned(),
             method.to_owned(),
@@ -122,7 +123,7 @@ async fn build(run: &Run, base: &Path, dir: &Path) -> Result<[PathBuf; 2]> {
     Ok([dir.join("1.tar"), dir.join("2.tar")])
 }
 
-/// Flushes the disk first, so that earlier writes are not measured.
+/// Measures the time and traffic of `work`. Flushes the disk first, so that earlier writes are not measured.
 async fn cost_of(network: &Network, work: impl Future<Output = Result<()>>) -> Result<Cost> {
     output(&mut Command::new("sync")).await?;
     let sent = || network.sent().map(|sent| sent.iter().sum::<u64>());
@@ -176,7 +177,8 @@ async fn with_registry(run: &Run, network: &Network, archives: &[PathBuf]) -> Re
     Ok(costs)
 }
 
-/// Also adds the times of `run -- true` to `starts`: with a directory release, and with the image.
+/// Pushes each archive with Deployinator, and returns the costs. Also records how long `deployinator run -- true`
+/// takes: in `starts[0]` with a directory release, and in `starts[1]` with the image.
 async fn with_agents(
     run: &Run,
     network: &Network,
@@ -201,11 +203,13 @@ async fn with_agents(
     time_starts(&mut starts[0]).await?;
     let mut costs = Vec::new();
     for archive in archives {
-        let all = cluster.logged(STAGED)?.len() + HOSTS;
+        let expected = cluster.logged(STAGED)?.len() + HOSTS;
         let staged = async {
             cluster.push(archive).await?;
-            wait_until("all hosts have staged the image", async || Ok(cluster.logged(STAGED)?.len() >= all))
-                .await
+            wait_until("all hosts have staged the image", async || {
+                Ok(cluster.logged(STAGED)?.len() >= expected)
+            })
+            .await
         };
         costs.push(cost_of(network, staged).await?);
         output(&mut cluster.cli("watch")).await?;

@@ -1,4 +1,4 @@
-//! The peak memory of agents that pass on a small release and a large one, on unlimited links.
+//! Compares the agents' peak memory while they distribute a small release and a large one, without a bandwidth limit.
 
 use std::fs;
 
@@ -15,9 +15,10 @@ use crate::{
     report::{Figure, Section, Table},
 };
 
-/// The smallest fleet in which the receivers also send.
+/// The smallest fleet in which hosts that receive the release from a peer also forward it.
 const HOSTS: usize = 3;
-/// The aim is equal memory, with a margin for the differences between two processes.
+/// The highest acceptable ratio of peak memory with the large release to that with the small one. Memory should not
+/// depend on the size; the 10% allow for variation between runs.
 const TARGET: f64 = 1.1;
 
 /// Peak resident memory, in MB.
@@ -34,8 +35,8 @@ pub(super) async fn measure(run: &Run, section: &mut Section) -> Result<()> {
     let small = peaks(run, small_mb).await?;
     let large = peaks(run, large_mb).await?;
     let ratio = large.first_host.max(large.other_hosts) / small.first_host.max(small.other_hosts);
-    let what = format!("peak memory of an agent with {large_mb} MB, divided by that with {small_mb} MB");
-    let figure = Figure::new(what, format!("{ratio:.2}"), 1).number(ratio, "ratio");
+    let label = format!("peak memory of an agent with {large_mb} MB, divided by that with {small_mb} MB");
+    let figure = Figure::new(label, format!("{ratio:.2}"), 1).number(ratio, "ratio");
     section.figures.push(figure.target(format!("≤ {TARGET}"), ratio <= TARGET));
     let mut table = Table::new(
         "Peak resident memory of an agent",

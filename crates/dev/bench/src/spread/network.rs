@@ -63,8 +63,8 @@ impl Network {
         for (number, node) in self.nodes() {
             // With segmentation offload, the counters would include only one header for many packets.
             node.run("ip", "link set eth0 gso_max_segs 1").await?;
-            // About 1,000 packets, as on a network card. Linux aborts a connection whose packets its own queue
-            // keeps dropping.
+            // The queue holds about 1,000 packets, as on a network card. It must not be much shorter, because Linux
+            // aborts a connection whose packets the local queue keeps dropping.
             node.run("tc", &format!("qdisc add dev eth0 {tbf} limit 1500kb")).await?;
             self.bridge.run("tc", &format!("qdisc add dev port{number} {tbf} latency 30ms")).await?;
         }
@@ -84,7 +84,8 @@ impl Network {
 impl Namespace {
     async fn new() -> Result<Self> {
         let mut command = Command::new("unshare");
-        // Until the holder prints its line, its pid may still refer to the machine's own namespace.
+        // This process keeps the namespace alive. Wait for its `echo`: until then, it may still be in the machine's
+        // own network namespace.
         command.args(["--net", "sh", "-c", "echo; exec cat"]).kill_on_drop(true);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut holder = command.spawn().context("start unshare")?;
@@ -126,8 +127,8 @@ impl Namespace {
     }
 
     pub(super) fn traffic_since(&self, before: Traffic) -> Result<Traffic> {
-        let now = self.traffic()?;
-        Ok(Traffic { sent: now.sent - before.sent, received: now.received - before.received })
+        let current = self.traffic()?;
+        Ok(Traffic { sent: current.sent - before.sent, received: current.received - before.received })
     }
 
     fn read(&self, table: &str) -> Result<String> {

@@ -13,18 +13,21 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Returns the standard output of a command that must succeed.
 pub(super) async fn output(command: &mut Command) -> Result<String> {
-    let what = format!("run {:?}", command.as_std());
+    let description = format!("run {:?}", command.as_std());
     let output = timeout(TIMEOUT, command.stdin(Stdio::null()).kill_on_drop(true).output()).await;
-    let output = output.context(what.clone())?.context(what.clone())?;
+    let output = output.context(description.clone())?.context(description.clone())?;
     let errors = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{what}: {}: {}", output.status, errors.trim());
+    ensure!(output.status.success(), "{description}: {}: {}", output.status, errors.trim());
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-pub(super) async fn wait_until(what: &str, mut holds: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
+pub(super) async fn wait_until(
+    description: &str,
+    mut condition: impl AsyncFnMut() -> Result<bool>,
+) -> Result<()> {
     let deadline = Instant::now() + TIMEOUT;
-    while !holds().await? {
-        ensure!(Instant::now() < deadline, "waited {TIMEOUT:?} until {what}");
+    while !condition().await? {
+        ensure!(Instant::now() < deadline, "waited {TIMEOUT:?} until {description}");
         sleep(POLL_INTERVAL).await;
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! The time until all hosts have a release, and the copies that each sends, on slow links.
+//! Measures, on slow links, the time until all hosts have a release, and how many copies of it each host sends.
 
 use std::{
     ffi::OsStr,
@@ -20,18 +20,20 @@ use crate::{
     stats::median,
 };
 
-/// Low enough that the links limit 32 agents on two processors.
+/// The rate of each link. It is so low that the network, not the CPU, is the bottleneck for 32 agents on two cores.
 pub(super) const LINK_MBIT: u32 = 4;
 const TIME_TARGET: f64 = 1.5;
 const COPIES_TARGET: f64 = 1.1;
 
 /// One push to a new cluster.
 struct Transfer {
-    /// These two are counted from the start of the command.
+    /// The time from the start of the push until the upload finished, if there was an upload.
     uploaded: Option<Duration>,
+    /// The time from the start of the push until the last host had staged the release.
     staged: Duration,
-    /// Sent by the client or the web server.
+    /// The bytes sent by the client or the web server, divided by the release's size.
     source_copies: f64,
+    /// The bytes sent by each host, divided by the release's size.
     host_copies: Vec<f64>,
     elections: usize,
     interruptions: usize,
@@ -69,7 +71,7 @@ pub(super) async fn measure(run: &Run, section: &mut Section) -> Result<()> {
         times.row([hosts.to_string()].into_iter().chain(ratios.map(|it| format!("{it:.2}"))));
         copies.row(upload.copies_row("`push DIR`"));
         copies.row(archive.copies_row("`push URL`"));
-        for (what, value, target) in [
+        for (label, value, target) in [
             ("push → staged on all, divided by size / link rate", ratio(upload.staged, bytes), TIME_TARGET),
             (
                 "copies sent by the busiest host",
@@ -78,7 +80,7 @@ pub(super) async fn measure(run: &Run, section: &mut Section) -> Result<()> {
             ),
             ("copies sent by an archive's web server", archive.source_copies, COPIES_TARGET),
         ] {
-            let figure = Figure::new(format!("{hosts} hosts: {what}"), format!("{value:.2}"), 1);
+            let figure = Figure::new(format!("{hosts} hosts: {label}"), format!("{value:.2}"), 1);
             section
                 .figures
                 .push(figure.number(value, "ratio").target(format!("≤ {target}"), value <= target));
@@ -118,7 +120,8 @@ async fn push_both(run: &Run, network: &Network, bytes: usize) -> Result<(Transf
     Ok((upload, archive))
 }
 
-/// The time ratios of one origin and of rsync.
+/// The transfer times without Deployinator: all hosts download from one web server, or rsync copies to each. Both are
+/// divided by the time to send one copy over a link.
 async fn baselines(run: &Run, network: &Network, bytes: usize) -> Result<[f64; 2]> {
     let dir = scratch_dir(run)?;
     let release = dir.path().join("release");
@@ -134,7 +137,8 @@ impl Transfer {
         let cluster = Cluster::start(run, network).await?;
         let before = network.sent()?;
         let began = SystemTime::now();
-        // The counters are read before the rollout adds its traffic. The first host only logs that it has staged.
+        // Read the byte counters as soon as every host has the release, before the rollout adds its own traffic. The
+        // first host does not receive it from a peer, so it logs only `STAGED`.
         let sent = async { cluster.wait_for_logs(&[RECEIVED, STAGED]).await.and_then(|()| network.sent()) };
         let (uploaded, after) = tokio::try_join!(cluster.push(source), sent)?;
         cluster.wait_for_logs(&[STAGED]).await?;

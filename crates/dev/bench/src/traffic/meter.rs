@@ -53,7 +53,7 @@ pub(super) struct Meter {
 
 impl Meter {
     /// Proxies connections from `from` to `to`.
-    pub(super) async fn watch(&self, from: SocketAddr, to: SocketAddr) -> Result<()> {
+    pub(super) async fn start_proxy(&self, from: SocketAddr, to: SocketAddr) -> Result<()> {
         let listener = TcpListener::bind(from).await.with_context(|| format!("listen on {from}"))?;
         let totals = self.totals.clone();
         let mut listening = self.listening.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
@@ -122,7 +122,7 @@ impl Frames {
 
     /// Counts the non-empty DATA frames whose header ends in `bytes`.
     fn messages(&mut self, mut bytes: &[u8]) -> u64 {
-        let mut found = 0;
+        let mut count = 0;
         while !bytes.is_empty() {
             let skipped = self.skip.min(bytes.len());
             self.skip -= skipped;
@@ -134,11 +134,11 @@ impl Frames {
                 && self.header.len() == HEADER_BYTES
             {
                 self.skip = usize::from(a) << 16 | usize::from(b) << 8 | usize::from(c);
-                found += u64::from(kind == DATA && self.skip > 0);
+                count += u64::from(kind == DATA && self.skip > 0);
                 self.header.clear();
             }
         }
-        found
+        count
     }
 }
 
@@ -157,8 +157,8 @@ mod tests {
                 .concat();
         for chunk_size in 1..stream.len() {
             let mut frames = Frames::after(PREFACE_BYTES);
-            let found: u64 = stream.chunks(chunk_size).map(|part| frames.messages(part)).sum();
-            assert_eq!(found, 2, "cut into pieces of {chunk_size}");
+            let count: u64 = stream.chunks(chunk_size).map(|part| frames.messages(part)).sum();
+            assert_eq!(count, 2, "cut into pieces of {chunk_size}");
         }
     }
 }

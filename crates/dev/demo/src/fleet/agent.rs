@@ -28,7 +28,7 @@ pub struct Agent {
 impl Agent {
     /// Whether the agent has been started and not stopped. Does not detect a crash.
     #[must_use]
-    pub fn runs(&self) -> bool {
+    pub fn is_running(&self) -> bool {
         self.child.is_some()
     }
 

@@ -12,18 +12,18 @@ use crate::{
 };
 
 /// Renders the configuration file of `host`.
-pub(super) fn text(
+pub(super) fn render(
     state: &Path,
     tls: &Path,
     host: &str,
     advertised: SocketAddr,
     hosts: &[(String, SocketAddr)],
-    expected: usize,
+    bootstrap_expect: usize,
     options: &FleetOptions,
 ) -> String {
     let ip = advertised.ip();
     if let Some(account) = &options.account {
-        return in_cloud(state, tls, ip, account, expected, options);
+        return render_ec2(state, tls, ip, account, bootstrap_expect, options);
     }
     let list: String = hosts
         .iter()
@@ -37,7 +37,7 @@ pub(super) fn text(
     let probe = if options.unprobed { "" } else { "probe = { kind = \"http\", path = \"/healthz\" }\n" };
     format!(
         "[agent]\nhost = \"{host}\"\nlisten = \"{ip}:{AGENT_PORT}\"\nadvertise = \"{advertised}\"\nstate_dir = \"{}\"\n{}\n\
-         [cluster]\nname = \"demo\"\nbootstrap_expect = {expected}\n\n{}\
+         [cluster]\nname = \"demo\"\nbootstrap_expect = {bootstrap_expect}\n\n{}\
          [inventory]\nkind = \"static\"\nhosts = [\n{list}]\n\n[store]\nkind = \"directory\"\n\n\
          [service.{SERVICE}]\nport = {SERVICE_PORT}\naddress = \"{ip}\"\n{probe}{balancer}\
          environment = {{ DEMO_BIND = \"{ip}\" }}\n{}{}",
@@ -58,18 +58,18 @@ fn transport(tls: &Path, options: &FleetOptions) -> String {
 }
 
 /// Renders the configuration of an EC2 instance. The host name is omitted, because it comes from the metadata service.
-fn in_cloud(
+fn render_ec2(
     state: &Path,
     tls: &Path,
     ip: IpAddr,
     account: &Account,
-    expected: usize,
+    bootstrap_expect: usize,
     options: &FleetOptions,
 ) -> String {
     let (tag, value) = TAG;
     format!(
         "[agent]\nlisten = \"{ip}:{AGENT_PORT}\"\nstate_dir = \"{}\"\n{}\n\
-         [cluster]\nname = \"demo\"\nbootstrap_expect = {expected}\n\n{}\
+         [cluster]\nname = \"demo\"\nbootstrap_expect = {bootstrap_expect}\n\n{}\
          [inventory]\nkind = \"ec2\"\ntags = {{ \"{tag}\" = \"{value}\" }}\npoll = \"5s\"\n\n\
          [store]\nkind = \"directory\"\n\n\
          [service.{SERVICE}]\nport = {SERVICE_PORT}\nprobe = {{ kind = \"http\", path = \"/healthz\" }}\n\

@@ -41,7 +41,8 @@ struct Connection {
 pub(super) enum RequestSpec {
     /// A path, with its query.
     Get(String),
-    /// A small body of known length. A proxy hides a failed GET by repeating it, but must not repeat this.
+    /// A POST with a small body of known length. A proxy can hide a failed GET by retrying it, but must not retry a
+    /// POST.
     Post,
     /// An upload that is spread over this duration.
     Upload(Duration),
@@ -60,8 +61,8 @@ impl RequestSpec {
         let (builder, body) = match self {
             Self::Get(path) => (Request::get(path), Empty::new().boxed_unsync()),
             Self::Post => (Request::post("/upload"), Full::new(Bytes::from_static(b"a=1")).boxed_unsync()),
-            Self::Upload(takes) => {
-                (Request::post("/upload"), SlowBody::new(*takes, Bytes::from_static(b"!")).boxed_unsync())
+            Self::Upload(duration) => {
+                (Request::post("/upload"), SlowBody::new(*duration, Bytes::from_static(b"!")).boxed_unsync())
             }
         };
         builder.header("host", "demo").body(body)
@@ -97,9 +98,9 @@ impl Caller {
             |idle: &Connection| self.max_age.is_none_or(|max_age| idle.opened_at.elapsed() < max_age);
         let (connection, response) = match self.idle.take().filter(is_young) {
             Some(idle) => match send(idle, spec).await {
-                Sent::Answered(connection, response) => (connection, response),
-                Sent::Failed(why) => return Err(why),
-                Sent::Unsent(_) => self.send_on_new_connection(spec).await?,
+                SendOutcome::Answered(connection, response) => (connection, response),
+                SendOutcome::Failed(why) => return Err(why),
+                SendOutcome::Unsent(_) => self.send_on_new_connection(spec).await?,
             },
             None => self.send_on_new_connection(spec).await?,
         };
@@ -122,13 +123,13 @@ impl Caller {
         self.connections += 1;
         let connection = connect(self.target).await?;
         match send(connection, spec).await {
-            Sent::Answered(connection, response) => Ok((connection, response)),
-            Sent::Failed(why) | Sent::Unsent(why) => Err(why),
+            SendOutcome::Answered(connection, response) => Ok((connection, response)),
+            SendOutcome::Failed(why) | SendOutcome::Unsent(why) => Err(why),
         }
     }
 }
 
-enum Sent {
+enum SendOutcome {
     Answered(Connection, Response<Incoming>),
     /// The request was at least partly sent, and got no response.
     Failed(String),
@@ -136,20 +137,20 @@ enum Sent {
     Unsent(String),
 }
 
-async fn send(mut connection: Connection, spec: &RequestSpec) -> Sent {
+async fn send(mut connection: Connection, spec: &RequestSpec) -> SendOutcome {
     if let Err(error) = connection.sender.ready().await {
-        return Sent::Unsent(format!("send: {}", Chain(&error)));
+        return SendOutcome::Unsent(format!("send: {}", Chain(&error)));
     }
     let request = match spec.request() {
         Ok(request) => request,
-        Err(error) => return Sent::Failed(format!("make the request: {}", Chain(&error))),
+        Err(error) => return SendOutcome::Failed(format!("make the request: {}", Chain(&error))),
     };
     match connection.sender.try_send_request(request).await {
-        Ok(response) => Sent::Answered(connection, response),
+        Ok(response) => SendOutcome::Answered(connection, response),
         Err(mut failed) => {
             let unwritten = failed.take_message().is_some();
             let why = format!("send: {}", Chain(&failed.into_error()));
-            if unwritten { Sent::Unsent(why) } else { Sent::Failed(why) }
+            if unwritten { SendOutcome::Unsent(why) } else { SendOutcome::Failed(why) }
         }
     }
 }

@@ -10,9 +10,10 @@ use std::{
 
 use anyhow::{Context, Result, anyhow, ensure};
 
-/// The Cargo features of the programs. `cargo test-aws` sets it.
+/// The environment variable with the Cargo features to build the programs with. `cargo test-aws` sets it.
 const FEATURES_VARIABLE: &str = "DEPLOYINATOR_TEST_FEATURES";
-/// Variables that Cargo sets for a test. Some build scripts watch them, and would run again.
+/// Prefixes of the variables that Cargo sets for a test. They are removed for the nested build, because some build
+/// scripts watch them and would run again.
 const TEST_VARIABLES: [&str; 3] = ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_BIN_"];
 
 pub(super) fn once_under_cargo_test() -> Result<()> {
@@ -38,7 +39,8 @@ fn rebuild() -> Result<()> {
     Ok(())
 }
 
-/// The build for a test in `TARGET/PROFILE/deps`. Other executables get none.
+/// The `cargo build` command with the profile and target directory of `executable`. Returns `None` unless it is a
+/// test, which Cargo puts in `TARGET/PROFILE/deps`.
 fn build_command(cargo: &OsStr, executable: &Path) -> Option<Command> {
     let output = executable.parent().filter(|folder| folder.ends_with("deps"))?.parent()?;
     let profile = if output.ends_with("debug") { "test".as_ref() } else { output.file_name()? };
@@ -54,8 +56,8 @@ mod tests {
 
     fn options(executable: &str) -> Option<String> {
         let command = build_command("cargo".as_ref(), executable.as_ref())?;
-        let words: Vec<_> = command.get_args().skip(5).map(OsStr::to_string_lossy).collect();
-        Some(words.join(" "))
+        let arguments: Vec<_> = command.get_args().skip(5).map(OsStr::to_string_lossy).collect();
+        Some(arguments.join(" "))
     }
 
     #[test]

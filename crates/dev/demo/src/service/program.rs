@@ -48,7 +48,7 @@ struct Arguments {
     timeline: Option<PathBuf>,
     /// Failure to simulate.
     #[arg(long, env = "DEMO_BAD")]
-    bad: Option<Bad>,
+    bad: Option<Defect>,
     /// Short for `--bad health`, from the environment.
     #[arg(long, env = "DEMO_UNHEALTHY", hide = true, value_parser = FalseyValueParser::new())]
     unhealthy: bool,
@@ -59,7 +59,7 @@ struct Arguments {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Bad {
+enum Defect {
     /// Respond to health checks with 503.
     Health,
     /// Exit with 1 instead of listening.
@@ -88,7 +88,7 @@ enum Command {
 #[must_use]
 pub fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    let done = match &arguments.command {
+    let result = match &arguments.command {
         Some(Command::Migrate { count_file, fail, take_ms }) => {
             migrate(&arguments, count_file, *fail, Duration::from_millis(*take_ms))
         }
@@ -97,7 +97,7 @@ pub fn main() -> ExitCode {
         }
         None => serve(&arguments),
     };
-    match done {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("{NAME}: {error:#}");
@@ -106,18 +106,23 @@ pub fn main() -> ExitCode {
     }
 }
 
-fn migrate(arguments: &Arguments, file: &std::path::Path, fail: bool, take: Duration) -> anyhow::Result<()> {
+fn migrate(
+    arguments: &Arguments,
+    file: &std::path::Path,
+    fail: bool,
+    duration: Duration,
+) -> anyhow::Result<()> {
     let line = format!("{} on {}", arguments.release, arguments.host);
     migrate::record(file, &line)
         .map_err(|error| anyhow::Error::new(error).context(format!("write {}", file.display())))?;
-    std::thread::sleep(take);
+    std::thread::sleep(duration);
     anyhow::ensure!(!fail, "migration of {}: column \"fleet\" does not exist", arguments.release);
     println!("migrated {line}");
     Ok(())
 }
 
 /// Appends an event to the timeline, if one is configured.
-fn mark(arguments: &Arguments, moment: Moment) -> anyhow::Result<()> {
+fn record_event(arguments: &Arguments, moment: Moment) -> anyhow::Result<()> {
     let Some(file) = &arguments.timeline else { return Ok(()) };
     let written = Mark::write(file, &arguments.host, moment);
     written.map_err(|error| anyhow::Error::new(error).context(format!("write {}", file.display())))
@@ -146,7 +151,7 @@ async fn run(quirks: &Quirks, service: Service, shutdown: impl Future<Output = (
 
 #[tokio::main]
 async fn serve(arguments: &Arguments) -> anyhow::Result<()> {
-    mark(arguments, Moment::Started)?;
+    record_event(arguments, Moment::Started)?;
     // Install the handlers first, so that an early signal is handled too.
     let term = (!arguments.quirks.die_on_term).then(|| signal(SignalKind::terminate())).transpose()?;
     let mut interrupt = signal(SignalKind::interrupt())?;
@@ -163,25 +168,25 @@ async fn serve(arguments: &Arguments) -> anyhow::Result<()> {
         () = tokio::time::sleep(Duration::from_millis(arguments.start_ms)) => (),
         () = &mut shutdown => return Ok(()),
     }
-    anyhow::ensure!(arguments.bad != Some(Bad::Exit), "{} was built to exit", arguments.release);
+    anyhow::ensure!(arguments.bad != Some(Defect::Exit), "{} was built to exit", arguments.release);
     let listen = SocketAddr::new(arguments.bind, arguments.port);
-    let healthy = !arguments.unhealthy && arguments.bad != Some(Bad::Health);
+    let healthy = !arguments.unhealthy && arguments.bad != Some(Defect::Health);
     let release = arguments.release.clone();
     let host = arguments.host.clone();
-    let fails_requests = arguments.bad == Some(Bad::Requests);
+    let fails_requests = arguments.bad == Some(Defect::Requests);
     let service = Service::start(Options { listen, release, host, healthy, fails_requests })
         .await
         .map_err(|error| anyhow::Error::new(error).context(format!("listen on {listen}")))?;
-    mark(arguments, Moment::Listening)?;
+    record_event(arguments, Moment::Listening)?;
     println!("{} listens on {}", arguments.release, service.address());
     let service = run(&arguments.quirks, service, shutdown).await;
-    mark(arguments, Moment::Signalled)?;
+    record_event(arguments, Moment::Signalled)?;
     println!("{} stops", arguments.release);
     quirks::notify("STOPPING=1");
     if let Some(service) = service {
         service.stop(STOP_GRACE).await;
     }
     tokio::time::sleep(Duration::from_millis(arguments.stop_ms)).await;
-    mark(arguments, Moment::Stopped)?;
+    record_event(arguments, Moment::Stopped)?;
     Ok(())
 }

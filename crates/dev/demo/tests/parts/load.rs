@@ -57,8 +57,8 @@ impl Fleet {
         self.wait_for_health(index, TargetHealth::InService).await;
     }
 
-    /// Drains a host and replaces its release, as an agent does. The new one takes a new port, because another test may
-    /// hold the old one by then.
+    /// Drains a host and replaces its release, as an agent does. The new release listens on a new port, because another
+    /// test may have taken the old port by then.
     async fn change(&mut self, index: usize, release: &str) {
         self.client.leave(&self.target(index)).await.unwrap();
         self.wait_for_health(index, TargetHealth::Absent).await;
@@ -84,15 +84,15 @@ async fn serve(release: &str, host: &str) -> Service {
     Service::start(Options { listen, release, host, healthy: true, fails_requests: false }).await.unwrap()
 }
 
-/// Waits until `by` more long requests, and at least as many short ones, have finished.
-async fn wait_for_requests(load: &Load, by: u64) {
+/// Waits until `count` more long requests, and at least as many short ones, have finished.
+async fn wait_for_requests(load: &Load, count: u64) {
     let before = load.snapshot();
     wait_for("more requests to finish", || async {
         let Totals { requests, long_requests, uploads, .. } = load.snapshot();
         let all = requests - before.requests;
         let long = long_requests - before.long_requests;
         let uploads = uploads - before.uploads;
-        (long >= by && all - long - uploads >= by).then_some(())
+        (long >= count && all - long - uploads >= count).then_some(())
     })
     .await;
 }
@@ -179,24 +179,24 @@ async fn connection_is_not_reused_after_max_age() {
         upload_workers: 0,
         ..LoadOptions::new(service.address())
     };
-    for (keep, is_kept) in [(None, true), (Some(Duration::ZERO), false)] {
-        let load = Load::start(LoadOptions { keep, ..options.clone() });
+    for (max_connection_age, is_reused) in [(None, true), (Some(Duration::ZERO), false)] {
+        let load = Load::start(LoadOptions { max_connection_age, ..options.clone() });
         wait_for("ten requests", || async { (load.snapshot().requests >= 10).then_some(()) }).await;
         let totals = load.stop().await;
         assert_eq!(totals.failed, 0, "{totals:?}");
-        assert_eq!(totals.connections, if is_kept { 1 } else { totals.requests }, "{totals:?}");
+        assert_eq!(totals.connections, if is_reused { 1 } else { totals.requests }, "{totals:?}");
     }
 }
 
 #[tokio::test]
 async fn truncated_response_fails_but_idle_close_does_not() {
     let address = closing_server(5).await;
-    let think = Duration::from_millis(50);
+    let think_time = Duration::from_millis(50);
     let load = Load::start(LoadOptions {
         short_workers: 1,
         long_workers: 0,
         upload_workers: 0,
-        think,
+        think_time,
         ..LoadOptions::new(address)
     });
     wait_for("ten requests", || async { (load.snapshot().requests >= 10).then_some(()) }).await;

@@ -167,20 +167,20 @@ async fn ignore_term_flag_survives_sigterm() {
 }
 
 /// On drop, kills every process that has this marker in its environment.
-struct Marked(String);
+struct ProcessGuard(String);
 
-impl Marked {
+impl ProcessGuard {
     fn pids(&self) -> Vec<i32> {
-        let carries = |pid: &i32| {
+        let has_marker = |pid: &i32| {
             let environment = std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
             environment.split(|&byte| byte == 0).any(|pair| pair == self.0.as_bytes())
         };
         let all = std::fs::read_dir("/proc").unwrap().flatten();
-        all.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).filter(carries).collect()
+        all.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).filter(has_marker).collect()
     }
 }
 
-impl Drop for Marked {
+impl Drop for ProcessGuard {
     fn drop(&mut self) {
         for pid in self.pids() {
             let _ = kill_process(Pid::from_raw(pid).unwrap(), Signal::KILL);
@@ -191,7 +191,7 @@ impl Drop for Marked {
 #[tokio::test]
 async fn fork_flag_daemonizes_with_grandchildren() {
     let host = format!("fork-{}", std::process::id());
-    let marked = Marked(format!("DEPLOYINATOR_HOST={host}"));
+    let guard = ProcessGuard(format!("DEPLOYINATOR_HOST={host}"));
     let mut command = command();
     command.env("DEPLOYINATOR_HOST", &host).env("PATH", std::env::var_os("PATH").unwrap());
     let mut child = command.args(["--fork", "--grandchildren", "2"]).spawn().unwrap();
@@ -204,7 +204,7 @@ async fn fork_flag_daemonizes_with_grandchildren() {
     BufReader::new(child.stdout.as_mut().unwrap()).read_line(&mut line).await.unwrap();
     let address = line.trim().strip_prefix("r7 listens on ").unwrap().parse().unwrap();
     assert_eq!(get(address, "/").await, (200, format!("r7 on {host}\n")));
-    assert_eq!(marked.pids().len(), 3, "the service and two descendants");
+    assert_eq!(guard.pids().len(), 3, "the service and two descendants");
 }
 
 #[tokio::test]

@@ -4,18 +4,21 @@ use std::{future::Future, time::Duration};
 
 const DEADLINE: Duration = Duration::from_secs(30);
 
-/// Polls until `check` returns a value. Panics with `what` on timeout.
-pub(crate) async fn wait_for<T, F: Future<Output = Option<T>>>(what: &str, check: impl Fn() -> F) -> T {
+/// Polls until `check` returns a value. Panics with `description` on timeout.
+pub(crate) async fn wait_for<T, F: Future<Output = Option<T>>>(
+    description: &str,
+    check: impl Fn() -> F,
+) -> T {
     let poll = async {
         loop {
-            if let Some(found) = check().await {
-                return found;
+            if let Some(value) = check().await {
+                return value;
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
     match tokio::time::timeout(DEADLINE, poll).await {
-        Ok(found) => found,
-        Err(_) => panic!("deadline has elapsed: waited {DEADLINE:?} for {what}"),
+        Ok(value) => value,
+        Err(_) => panic!("deadline has elapsed: waited {DEADLINE:?} for {description}"),
     }
 }

@@ -48,7 +48,7 @@ impl Reply {
         }))
     }
 
-    /// The response to an action of the other Query APIs.
+    /// The response to an action of a Query API other than EC2: ELBv2, Auto Scaling or STS.
     pub(crate) fn query(namespace: &str, action: &str, inner: impl FnOnce(&mut Xml)) -> Self {
         Self::xml(Xml::document(&format!("{action}Response"), namespace, |xml| {
             xml.node(&format!("{action}Result"), inner);
@@ -57,14 +57,14 @@ impl Reply {
     }
 
     /// An error in the service's format.
-    pub(crate) fn api_error(service: Service, api_error: &ApiError) -> Self {
+    pub(crate) fn api_error(service: Service, error: &ApiError) -> Self {
         let details = |xml: &mut Xml| {
-            xml.leaf("Code", api_error.code);
-            xml.leaf("Message", &api_error.message);
+            xml.leaf("Code", error.code);
+            xml.leaf("Message", &error.message);
         };
         let document = match service {
             Service::Ssm | Service::SecretsManager | Service::CloudWatch => {
-                return super::secrets::api_error(api_error);
+                return super::secrets::api_error(error);
             }
             Service::Ec2 => Xml::document("Response", "", |xml| {
                 xml.node("Errors", |xml| xml.node("Error", details));
@@ -78,7 +78,7 @@ impl Reply {
                 };
                 Xml::document("ErrorResponse", namespace, |xml| {
                     xml.node("Error", |xml| {
-                        xml.leaf("Type", api_error.fault());
+                        xml.leaf("Type", error.fault());
                         details(xml);
                     });
                     xml.leaf("RequestId", REQUEST_ID);
@@ -89,7 +89,7 @@ impl Reply {
                 xml.leaf("RequestId", REQUEST_ID);
             }),
         };
-        Self { status: api_error.status, ..Self::xml(document) }
+        Self { status: error.status, ..Self::xml(document) }
     }
 
     /// Removes the XML declaration, which STS does not send.
@@ -100,17 +100,17 @@ impl Reply {
 
     pub(crate) fn into_response(self) -> Response<ResponseBody> {
         let body = Full::new(self.body.clone()).map_err(|never| match never {});
-        self.with(body.boxed_unsync())
+        self.with_body(body.boxed_unsync())
     }
 
     /// A response whose body is shorter than its declared length.
     pub(crate) fn into_truncated_response(self) -> Response<ResponseBody> {
         let body =
-            TruncatedBody { length: self.body.len(), left: Some(self.body.slice(..self.body.len() / 2)) };
-        self.with(body.boxed_unsync())
+            TruncatedBody { length: self.body.len(), unsent: Some(self.body.slice(..self.body.len() / 2)) };
+        self.with_body(body.boxed_unsync())
     }
 
-    fn with(self, body: ResponseBody) -> Response<ResponseBody> {
+    fn with_body(self, body: ResponseBody) -> Response<ResponseBody> {
         let mut response = Response::builder().status(self.status).header("content-type", self.content_type);
         for (name, value) in self.headers {
             response = response.header(name, value);
@@ -159,7 +159,7 @@ pub(super) fn fault_reply(kind: FaultKind, call: &Call, caller: &Caller) -> Opti
         | FaultKind::LoseAnswer
         | FaultKind::Drop => return None,
     };
-    Some(call.refuse(&api_error))
+    Some(call.error_reply(&api_error))
 }
 
 fn throttled(service: Service) -> ApiError {
@@ -212,7 +212,7 @@ pub(super) fn invalid(service: Service) -> ApiError {
 }
 
 pub(super) fn denied(call: &Call, caller: &Caller) -> ApiError {
-    let action = call.named();
+    let action = call.iam_action();
     let user = &caller.arn;
     let (code, text) = match call.service {
         Service::Ec2 => (
@@ -243,7 +243,7 @@ pub(super) fn denied(call: &Call, caller: &Caller) -> ApiError {
 /// Yields the first half of a body, then closes the connection.
 struct TruncatedBody {
     length: usize,
-    left: Option<Bytes>,
+    unsent: Option<Bytes>,
 }
 
 impl Body for TruncatedBody {
@@ -254,7 +254,7 @@ impl Body for TruncatedBody {
         mut self: Pin<&mut Self>,
         _: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
-        Poll::Ready(Some(match self.left.take() {
+        Poll::Ready(Some(match self.unsent.take() {
             Some(half) => Ok(Frame::data(half)),
             None => Err(Box::new(CloseConnection)),
         }))

@@ -24,7 +24,7 @@ pub(crate) struct Caller {
 enum State {
     Anonymous,
     /// A user's key, or one that this server did not issue. It has all permissions.
-    Known,
+    User,
     /// A role's key.
     Role,
     /// A key of another account.
@@ -35,8 +35,8 @@ enum State {
 }
 
 impl Caller {
-    pub(crate) fn of(shared: &Shared, call: &Call, from: SocketAddr) -> Self {
-        let credential = signature::part(call, "Credential");
+    pub(crate) fn identify(shared: &Shared, call: &Call, from: SocketAddr) -> Self {
+        let credential = signature::auth_field(call, "Credential");
         let now = shared.now();
         let world = shared.lock();
         let settings = &world.cloud().settings;
@@ -48,22 +48,22 @@ impl Caller {
             return Self { name, arn, state: State::Anonymous, key: None, region: None, server_region };
         };
         let region = Some(region.to_owned());
-        let Some(known) = world.keys.get(key) else {
+        let Some(issued) = world.keys.get(key) else {
             let arn = format!("arn:aws:iam::{account}:user/{key}");
-            return Self { name: key.to_owned(), arn, state: State::Known, key: None, region, server_region };
+            return Self { name: key.to_owned(), arn, state: State::User, key: None, region, server_region };
         };
-        let state = match &known.owner {
-            _ if world.keys.is_gone(known) => State::RoleDeleted,
-            _ if known.expires <= now => State::Expired,
+        let state = match &issued.owner {
+            _ if world.keys.is_revoked(issued) => State::RoleDeleted,
+            _ if issued.expires <= now => State::Expired,
             owner if owner.account != *account => State::Foreign,
             owner if owner.role.is_some() => State::Role,
-            _ => State::Known,
+            _ => State::User,
         };
         Self {
-            name: known.caller.clone(),
-            arn: known.arn(),
+            name: issued.caller.clone(),
+            arn: issued.arn(),
             state,
-            key: Some(known.clone()),
+            key: Some(issued.clone()),
             region,
             server_region,
         }
@@ -105,7 +105,7 @@ impl Caller {
                 let text = "Request is missing Authentication Token";
                 return Err(ApiError::with_status(StatusCode::FORBIDDEN, "MissingAuthenticationToken", text));
             }
-            (State::Known | State::Role | State::Foreign, _) => (),
+            (State::User | State::Role | State::Foreign, _) => (),
         }
         // STS checks the whole credential scope itself.
         match &self.region {

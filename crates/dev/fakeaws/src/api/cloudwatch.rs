@@ -1,5 +1,5 @@
-//! CloudWatch's `DescribeAlarms`. An alarm is an object in the bucket `MetricAlarm`, `CompositeAlarm` or
-//! `LogAlarm`, and the object's content is its state.
+//! CloudWatch's `DescribeAlarms`. The fake stores each alarm as an S3 object: the bucket is the alarm's type
+//! (`MetricAlarm`, `CompositeAlarm` or `LogAlarm`), the key is its name, and the content is its state.
 
 use serde::Deserialize;
 use serde_json::{Value, json};

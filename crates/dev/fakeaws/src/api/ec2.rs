@@ -3,14 +3,14 @@
 use super::{Call, Reply, no_such_action};
 use crate::{
     api_error::ApiError,
-    cloud::{Cloud, Instance, Now, is_instance_id, malformed, unknown_instances},
+    cloud::{Cloud, Instance, Uptime, is_instance_id, malformed_id, unknown_instances},
     query::Params,
     time,
     wire::NewInstance,
     xml::Xml,
 };
 
-pub(super) fn execute(cloud: &Cloud, call: &Call, now: Now) -> Result<Reply, ApiError> {
+pub(super) fn execute(cloud: &Cloud, call: &Call, now: Uptime) -> Result<Reply, ApiError> {
     match call.action.as_str() {
         "DescribeInstances" => describe_instances(cloud, &call.params, now),
         _ => Err(no_such_action(call)),
@@ -19,18 +19,19 @@ pub(super) fn execute(cloud: &Cloud, call: &Call, now: Now) -> Result<Reply, Api
 
 /// During a zone outage, EC2 fails unless the request lists instance ids, all in other zones. The API reference
 /// documents this, but not the error code.
-fn check_zones(cloud: &Cloud, params: &Params, now: Now) -> Result<(), ApiError> {
+fn check_zones(cloud: &Cloud, params: &Params, now: Uptime) -> Result<(), ApiError> {
     let ids = params.list("InstanceId");
-    let is_affected =
-        |instance: &Instance| cloud.disrupted.contains(&instance.zone) && ids.contains(&instance.id.as_str());
-    if cloud.disrupted.is_empty() || !ids.is_empty() && !cloud.listed(now).any(is_affected) {
+    let is_affected = |instance: &Instance| {
+        cloud.disrupted_zones.contains(&instance.zone) && ids.contains(&instance.id.as_str())
+    };
+    if cloud.disrupted_zones.is_empty() || !ids.is_empty() && !cloud.listed(now).any(is_affected) {
         return Ok(());
     }
     let text = "The service is unavailable. Please try again shortly.";
     Err(ApiError::with_status(hyper::StatusCode::SERVICE_UNAVAILABLE, "Unavailable", text))
 }
 
-fn describe_instances(cloud: &Cloud, params: &Params, now: Now) -> Result<Reply, ApiError> {
+fn describe_instances(cloud: &Cloud, params: &Params, now: Uptime) -> Result<Reply, ApiError> {
     check_zones(cloud, params, now)?;
     let filters = params.structures("Filter").iter().map(Filter::read).collect::<Result<Vec<_>, _>>()?;
     let (page, next) = page(cloud, params, now)?;
@@ -38,12 +39,12 @@ fn describe_instances(cloud: &Cloud, params: &Params, now: Now) -> Result<Reply,
         let text = "Request would have succeeded, but DryRun flag is set.";
         return Err(ApiError::with_status(hyper::StatusCode::PRECONDITION_FAILED, "DryRunOperation", text));
     }
-    // Filters come after pages, so that a page can be short or empty and yet not be the last one.
+    // Filter after paginating, so that a page can be short or empty without being the last one.
     let found =
         page.into_iter().filter(|instance| filters.iter().all(|filter| filter.matches(instance, now)));
     Ok(Reply::ec2("DescribeInstances", |xml| {
         xml.list("reservationSet", "item", found, |xml, instance| reservation(xml, cloud, instance, now));
-        xml.maybe("nextToken", next);
+        xml.optional_leaf("nextToken", next);
     }))
 }
 
@@ -51,7 +52,7 @@ fn describe_instances(cloud: &Cloud, params: &Params, now: Now) -> Result<Reply,
 fn page<'a>(
     cloud: &'a Cloud,
     params: &Params,
-    now: Now,
+    now: Uptime,
 ) -> Result<(Vec<&'a Instance>, Option<String>), ApiError> {
     let ids = params.list("InstanceId");
     let limit = params.number::<usize>("MaxResults")?;
@@ -61,7 +62,7 @@ fn page<'a>(
             return Err(ApiError::new("InvalidParameterCombination", text));
         }
         if let Some(id) = ids.iter().find(|id| !is_instance_id(id)) {
-            return Err(malformed(id));
+            return Err(malformed_id(id));
         }
         let is_known = |id: &&str| cloud.instance(id, now).is_ok();
         let missing: Vec<&str> = ids.iter().copied().filter(|id| !is_known(id)).collect();
@@ -139,8 +140,8 @@ impl Filter {
         Ok(Self { field, values })
     }
 
-    fn matches(&self, instance: &Instance, now: Now) -> bool {
-        let (code, state) = instance.state(now).named();
+    fn matches(&self, instance: &Instance, now: Uptime) -> bool {
+        let (code, state) = instance.state(now).code_and_name();
         let spec = &instance.spec;
         let addresses = instance.addresses(now);
         let actual: Vec<String> = match &self.field {
@@ -177,7 +178,7 @@ fn glob_matches(pattern: &[u8], text: &[u8]) -> bool {
     }
 }
 
-fn reservation(xml: &mut Xml, cloud: &Cloud, instance: &Instance, now: Now) {
+fn reservation(xml: &mut Xml, cloud: &Cloud, instance: &Instance, now: Uptime) {
     let number = instance.id.trim_start_matches("i-");
     xml.leaf("reservationId", format!("r-{number}"));
     xml.leaf("ownerId", &cloud.settings.account);
@@ -185,8 +186,8 @@ fn reservation(xml: &mut Xml, cloud: &Cloud, instance: &Instance, now: Now) {
     xml.list("instancesSet", "item", [instance], |xml, instance| describe(xml, cloud, instance, now));
 }
 
-fn describe(xml: &mut Xml, cloud: &Cloud, instance: &Instance, now: Now) {
-    let (code, name) = instance.state(now).named();
+fn describe(xml: &mut Xml, cloud: &Cloud, instance: &Instance, now: Uptime) {
+    let (code, name) = instance.state(now).code_and_name();
     xml.leaf("instanceId", &instance.id);
     xml.leaf("imageId", "ami-0123456789abcdef0");
     xml.node("instanceState", |xml| {
@@ -205,7 +206,7 @@ fn describe(xml: &mut Xml, cloud: &Cloud, instance: &Instance, now: Now) {
     xml.leaf("amiLaunchIndex", 0);
     xml.node("productCodes", |_| ());
     xml.leaf("instanceType", "t3.micro");
-    xml.leaf("launchTime", time::iso(cloud.began + instance.launched));
+    xml.leaf("launchTime", time::iso(cloud.started_at + instance.launched));
     xml.node("placement", |xml| {
         xml.leaf("availabilityZone", &instance.zone);
         xml.leaf("groupName", "");
@@ -216,9 +217,9 @@ fn describe(xml: &mut Xml, cloud: &Cloud, instance: &Instance, now: Now) {
         xml.leaf("subnetId", subnet(&instance.zone));
         xml.leaf("vpcId", VPC);
     }
-    xml.maybe("privateIpAddress", addresses.private_ipv4);
-    xml.maybe("ipAddress", addresses.public_ipv4);
-    xml.maybe("ipv6Address", addresses.ipv6);
+    xml.optional_leaf("privateIpAddress", addresses.private_ipv4);
+    xml.optional_leaf("ipAddress", addresses.public_ipv4);
+    xml.optional_leaf("ipv6Address", addresses.ipv6);
     if let Some((code, message)) = instance.reason(now) {
         xml.node("stateReason", |xml| {
             xml.leaf("code", code);
@@ -236,7 +237,7 @@ fn describe(xml: &mut Xml, cloud: &Cloud, instance: &Instance, now: Now) {
         });
     }
     if instance.addresses(now).is_some() {
-        let attached = time::iso(cloud.began + instance.launched);
+        let attached = time::iso(cloud.started_at + instance.launched);
         xml.list("networkInterfaceSet", "item", [addresses], |xml, addresses| {
             interface(xml, addresses, &attached);
         });
@@ -246,7 +247,7 @@ fn describe(xml: &mut Xml, cloud: &Cloud, instance: &Instance, now: Now) {
 fn interface(xml: &mut Xml, addresses: &NewInstance, attached: &str) {
     xml.leaf("networkInterfaceId", "eni-0123456789abcdef0");
     xml.leaf("status", "in-use");
-    xml.maybe("privateIpAddress", addresses.private_ipv4);
+    xml.optional_leaf("privateIpAddress", addresses.private_ipv4);
     xml.leaf("sourceDestCheck", true);
     xml.node("attachment", |xml| {
         xml.leaf("deviceIndex", 0);

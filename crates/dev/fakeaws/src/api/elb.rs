@@ -10,7 +10,8 @@ use super::{
 use crate::{
     api_error::ApiError,
     cloud::{
-        Balancer, Cloud, Group, Listener, Now, Target, TargetAttributes, TargetState, no_balancer, no_group,
+        Balancer, Cloud, Group, Listener, Target, TargetAttributes, TargetState, Uptime, balancer_not_found,
+        group_not_found,
     },
     query::Params,
     shared::Shared,
@@ -18,7 +19,12 @@ use crate::{
 
 pub(super) const NAMESPACE: &str = "http://elasticloadbalancing.amazonaws.com/doc/2015-12-01/";
 
-pub(super) fn execute(shared: &Arc<Shared>, cloud: &Cloud, call: &Call, now: Now) -> Result<Reply, ApiError> {
+pub(super) fn execute(
+    shared: &Arc<Shared>,
+    cloud: &Cloud,
+    call: &Call,
+    now: Uptime,
+) -> Result<Reply, ApiError> {
     let params = &call.params;
     match call.action.as_str() {
         "DescribeLoadBalancers" => load_balancers(cloud, params),
@@ -41,13 +47,13 @@ pub(super) fn execute(shared: &Arc<Shared>, cloud: &Cloud, call: &Call, now: Now
                 return Err(ApiError::validation("You must specify an Availability Zone for IP targets"));
             }
             shared.register(arn, &targets)?;
-            shared.change(|cloud, _| cloud.describe(arn, &targets, attributes))?;
+            shared.update(|cloud, _| cloud.set_attributes(arn, &targets, attributes))?;
             Ok(Reply::query(NAMESPACE, &call.action, |_| ()))
         }
         "DeregisterTargets" => {
             let arn = params.require("TargetGroupArn")?;
             let targets = targets(params)?;
-            shared.change(|cloud, now| cloud.deregister(arn, &targets, now))?;
+            shared.update(|cloud, now| cloud.deregister(arn, &targets, now))?;
             Ok(Reply::query(NAMESPACE, &call.action, |_| ()))
         }
         _ => Err(no_such_action(call)),
@@ -56,11 +62,11 @@ pub(super) fn execute(shared: &Arc<Shared>, cloud: &Cloud, call: &Call, now: Now
 
 /// Parses the call's targets. At least one is required.
 fn targets(params: &Params) -> Result<Vec<(String, Option<u16>)>, ApiError> {
-    let named = params.structures("Targets.member");
-    if named.is_empty() {
+    let members = params.structures("Targets.member");
+    if members.is_empty() {
         return Err(ApiError::validation("1 validation error detected: Value at 'targets' must not be null"));
     }
-    named.iter().map(target).collect()
+    members.iter().map(target).collect()
 }
 
 fn target(params: &Params) -> Result<(String, Option<u16>), ApiError> {
@@ -78,12 +84,12 @@ fn parse_attributes(params: &Params) -> TargetAttributes {
     TargetAttributes { zone: param("AvailabilityZone"), quic_server_id: param("QuicServerId") }
 }
 
-fn target_health(cloud: &Cloud, params: &Params, now: Now) -> Result<Reply, ApiError> {
+fn target_health(cloud: &Cloud, params: &Params, now: Uptime) -> Result<Reply, ApiError> {
     let group = cloud.group(params.require("TargetGroupArn")?)?;
     let requested = params.structures("Targets.member").iter().map(target).collect::<Result<Vec<_>, _>>()?;
     let described: Vec<TargetDescription> = if requested.is_empty() {
-        let known = group.targets.iter().filter(|target| !target.is_gone(now));
-        known.map(|target| describe(cloud, group, target, now)).collect()
+        let registered = group.targets.iter().filter(|target| !target.is_drained(now));
+        registered.map(|target| describe(cloud, group, target, now)).collect()
     } else {
         requested.into_iter().map(|(id, port)| describe_by_id(cloud, group, id, port, now)).collect()
     };
@@ -99,7 +105,7 @@ fn describe_by_id(
     group: &Group,
     id: String,
     port: Option<u16>,
-    now: Now,
+    now: Uptime,
 ) -> TargetDescription {
     let port = port.unwrap_or(group.options.port);
     match group.target(&id, port, now) {
@@ -114,7 +120,7 @@ fn describe_by_id(
     }
 }
 
-fn describe(cloud: &Cloud, group: &Group, target: &Target, now: Now) -> TargetDescription {
+fn describe(cloud: &Cloud, group: &Group, target: &Target, now: Uptime) -> TargetDescription {
     TargetDescription {
         id: target.id.clone(),
         port: target.port,
@@ -132,16 +138,17 @@ fn target_groups(cloud: &Cloud, params: &Params) -> Result<Reply, ApiError> {
     let found = cloud.groups.iter().filter(|group| {
         (arns.is_empty() || arns.contains(&group.arn.as_str()))
             && (names.is_empty() || names.contains(&group.name.as_str()))
-            && balancer.is_none_or(|wanted| cloud.balancers_of(group).any(|own| own.arn == wanted.arn))
+            && balancer
+                .is_none_or(|wanted| cloud.balancers_of(group).any(|attached| attached.arn == wanted.arn))
     });
     let found: Vec<&Group> = found.collect();
     if found.len() < names.len() {
-        return Err(no_group());
+        return Err(group_not_found());
     }
     let (page, next) = page(&found, params)?;
     Ok(Reply::query(NAMESPACE, "DescribeTargetGroups", |xml| {
         xml.list("TargetGroups", "member", page, |xml, group| views::group(xml, cloud, group));
-        xml.maybe("NextMarker", next);
+        xml.optional_leaf("NextMarker", next);
     }))
 }
 
@@ -155,12 +162,12 @@ fn load_balancers(cloud: &Cloud, params: &Params) -> Result<Reply, ApiError> {
     });
     let found: Vec<&Balancer> = found.collect();
     if found.len() < names.len() {
-        return Err(no_balancer());
+        return Err(balancer_not_found());
     }
     let (page, next) = page(&found, params)?;
     Ok(Reply::query(NAMESPACE, "DescribeLoadBalancers", |xml| {
         xml.list("LoadBalancers", "member", page, |xml, balancer| views::balancer(xml, cloud, balancer));
-        xml.maybe("NextMarker", next);
+        xml.optional_leaf("NextMarker", next);
     }))
 }
 

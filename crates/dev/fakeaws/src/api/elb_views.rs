@@ -4,7 +4,7 @@ use super::ec2::{VPC, subnet};
 use crate::{
     cloud::{Balancer, Cloud, Group, Listener, TargetAttributes, TargetState},
     time,
-    wire::{BalancerKind, CheckBy, GroupOptions, TargetType},
+    wire::{BalancerKind, CheckProtocol, GroupOptions, TargetType},
     xml::Xml,
 };
 
@@ -14,7 +14,7 @@ pub(super) struct TargetDescription {
     pub(super) port: u16,
     pub(super) attributes: TargetAttributes,
     pub(super) state: TargetState,
-    /// A zonal shift keeps requests away.
+    /// Whether a zonal shift routes requests away from the target's zone.
     pub(super) is_shifted: bool,
 }
 
@@ -22,8 +22,8 @@ pub(super) fn health(xml: &mut Xml, group: &Group, target: &TargetDescription) {
     xml.node("Target", |xml| {
         xml.leaf("Id", &target.id);
         xml.leaf("Port", target.port);
-        xml.maybe("AvailabilityZone", target.attributes.zone.as_ref());
-        xml.maybe("QuicServerId", target.attributes.quic_server_id.as_ref());
+        xml.optional_leaf("AvailabilityZone", target.attributes.zone.as_ref());
+        xml.optional_leaf("QuicServerId", target.attributes.quic_server_id.as_ref());
     });
     xml.leaf("HealthCheckPort", group.options.health_port.unwrap_or(target.port));
     if target.is_shifted {
@@ -36,8 +36,8 @@ pub(super) fn health(xml: &mut Xml, group: &Group, target: &TargetDescription) {
     let (state, reason, description) = target.state.api_fields();
     xml.node("TargetHealth", |xml| {
         xml.leaf("State", state);
-        xml.maybe("Reason", reason);
-        xml.maybe("Description", description);
+        xml.optional_leaf("Reason", reason);
+        xml.optional_leaf("Description", description);
     });
 }
 
@@ -49,7 +49,7 @@ pub(super) fn group(xml: &mut Xml, cloud: &Cloud, group: &Group) {
     xml.leaf("Protocol", options.protocol.as_deref().unwrap_or(protocol(kind.unwrap_or_default())));
     xml.leaf("Port", options.port);
     xml.leaf("VpcId", VPC);
-    xml.leaf("HealthCheckProtocol", if options.check_by == CheckBy::Tcp { "TCP" } else { "HTTP" });
+    xml.leaf("HealthCheckProtocol", if options.check_by == CheckProtocol::Tcp { "TCP" } else { "HTTP" });
     let port = options.health_port.map_or_else(|| "traffic-port".to_owned(), |port| port.to_string());
     xml.leaf("HealthCheckPort", port);
     xml.leaf("HealthCheckEnabled", true);
@@ -57,7 +57,7 @@ pub(super) fn group(xml: &mut Xml, cloud: &Cloud, group: &Group) {
     xml.leaf("HealthCheckTimeoutSeconds", seconds_at_least_one(options.health_timeout));
     xml.leaf("HealthyThresholdCount", options.healthy_threshold);
     xml.leaf("UnhealthyThresholdCount", options.unhealthy_threshold);
-    if options.check_by == CheckBy::Http {
+    if options.check_by == CheckProtocol::Http {
         xml.leaf("HealthCheckPath", &options.health_path);
         xml.node("Matcher", |xml| xml.leaf("HttpCode", codes(options)));
     }
@@ -117,7 +117,7 @@ pub(super) fn balancer(xml: &mut Xml, cloud: &Cloud, balancer: &Balancer) {
     xml.leaf("LoadBalancerArn", arn);
     xml.leaf("DNSName", format!("{name}-{digits}.{}.elb.amazonaws.com", cloud.settings.region));
     xml.leaf("CanonicalHostedZoneId", "Z215JYRZR1TBD5");
-    xml.leaf("CreatedTime", time::iso(cloud.began));
+    xml.leaf("CreatedTime", time::iso(cloud.started_at));
     xml.leaf("LoadBalancerName", name);
     xml.leaf("Scheme", "internal");
     xml.leaf("VpcId", VPC);

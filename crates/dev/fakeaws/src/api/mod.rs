@@ -82,7 +82,7 @@ struct Call {
 
 impl Call {
     /// The action as in an IAM policy.
-    fn named(&self) -> String {
+    fn iam_action(&self) -> String {
         format!("{}:{}", self.service.prefix(), self.action)
     }
 
@@ -91,16 +91,16 @@ impl Call {
     }
 
     /// An error in the service's format.
-    fn refuse(&self, api_error: &ApiError) -> Reply {
+    fn error_reply(&self, api_error: &ApiError) -> Reply {
         match self.service {
-            Service::Sts => sts::api_error(self, api_error),
+            Service::Sts => sts::error_reply(self, api_error),
             service => Reply::api_error(service, api_error),
         }
     }
 }
 
 /// Handles one request.
-pub(crate) async fn answer(
+pub(crate) async fn handle(
     shared: Arc<Shared>,
     request: Request<Incoming>,
     from: SocketAddr,
@@ -109,9 +109,9 @@ pub(crate) async fn answer(
         Ok(call) => call,
         Err(api_error) => return Ok(Reply::api_error(Service::Sts, &api_error).into_response()),
     };
-    let caller = Caller::of(&shared, &call, from);
-    let fault = shared.called(&call.named(), &caller.name, caller.has_expired());
-    let ago = match fault {
+    let caller = Caller::identify(&shared, &call, from);
+    let fault = shared.record_call(&call.iam_action(), &caller.name, caller.has_expired());
+    let staleness = match fault {
         Some(FaultKind::Slow { ms }) => {
             tokio::time::sleep(Duration::from_millis(ms)).await;
             Duration::ZERO
@@ -125,8 +125,8 @@ pub(crate) async fn answer(
     }
     let result = caller.check(call.service).and_then(|()| verify_signature(&call, &caller));
     let result = result.and_then(|()| authorize(&shared, &call, &caller));
-    let result = result.and_then(|()| execute(&shared, &call, &caller, ago));
-    let reply = result.unwrap_or_else(|api_error| call.refuse(&api_error));
+    let result = result.and_then(|()| execute(&shared, &call, &caller, staleness));
+    let reply = result.unwrap_or_else(|api_error| call.error_reply(&api_error));
     match fault {
         Some(FaultKind::LoseAnswer) => Err(CloseConnection),
         Some(FaultKind::CutAnswer) => Ok(reply.into_truncated_response()),
@@ -181,12 +181,17 @@ fn verify_signature(call: &Call, caller: &Caller) -> Result<(), ApiError> {
 
 /// Enforces role permissions and denies other accounts. STS is open to all callers.
 fn authorize(shared: &Shared, call: &Call, caller: &Caller) -> Result<(), ApiError> {
-    let refused = caller.is_foreign() || caller.has_role() && !shared.is_allowed(&call.named());
+    let refused = caller.is_foreign() || caller.has_role() && !shared.is_allowed(&call.iam_action());
     if refused && call.service != Service::Sts { Err(answer::denied(call, caller)) } else { Ok(()) }
 }
 
-fn execute(shared: &Arc<Shared>, call: &Call, caller: &Caller, ago: Duration) -> Result<Reply, ApiError> {
-    let (cloud, now) = shared.as_of(ago);
+fn execute(
+    shared: &Arc<Shared>,
+    call: &Call,
+    caller: &Caller,
+    staleness: Duration,
+) -> Result<Reply, ApiError> {
+    let (cloud, now) = shared.as_of(staleness);
     match call.service {
         Service::Ec2 => ec2::execute(&cloud, call, now),
         Service::Elb => elb::execute(shared, &cloud, call, now),

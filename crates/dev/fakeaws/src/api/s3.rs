@@ -37,7 +37,7 @@ pub(super) fn execute(shared: &Shared, cloud: &Cloud, call: &Call) -> Result<Rep
     }
     let mut headers = vec![
         ("etag", object.etag.clone()),
-        ("last-modified", time::http(cloud.began + object.changed)),
+        ("last-modified", time::http(cloud.started_at + object.modified_at)),
         ("accept-ranges", "bytes".to_owned()),
     ];
     if etag_matches("if-none-match") == Some(true) {
@@ -80,7 +80,7 @@ pub(super) fn reject_chunked(call: &Call) -> Result<(), ApiError> {
 
 /// Stores an object in an existing bucket.
 fn put(shared: &Shared, call: &Call, bucket: &str, key: &str) -> Result<Reply, ApiError> {
-    let etag = shared.change(|cloud, now| {
+    let etag = shared.update(|cloud, now| {
         cloud.objects.require(bucket)?;
         Ok(cloud.objects.put(bucket, key, call.body.clone(), now).etag.clone())
     })?;

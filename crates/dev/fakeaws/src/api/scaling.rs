@@ -17,10 +17,10 @@ pub(super) fn execute(shared: &Arc<Shared>, cloud: &Cloud, call: &Call) -> Resul
     match call.action.as_str() {
         "DescribeAutoScalingGroups" => groups(cloud, params),
         "DescribeLifecycleHooks" => hooks(cloud, params),
-        "RecordLifecycleActionHeartbeat" => answer(shared, call, HookAnswer::Heartbeat),
+        "RecordLifecycleActionHeartbeat" => answer_hook(shared, call, HookAnswer::Heartbeat),
         "CompleteLifecycleAction" => match params.require("LifecycleActionResult")? {
-            "CONTINUE" => answer(shared, call, HookAnswer::Continue),
-            "ABANDON" => answer(shared, call, HookAnswer::Abandon),
+            "CONTINUE" => answer_hook(shared, call, HookAnswer::Continue),
+            "ABANDON" => answer_hook(shared, call, HookAnswer::Abandon),
             result => Err(ApiError::validation(format!("Invalid Lifecycle Action Result: {result}"))),
         },
         "TerminateInstanceInAutoScalingGroup" => terminate(shared, call),
@@ -28,19 +28,19 @@ pub(super) fn execute(shared: &Arc<Shared>, cloud: &Cloud, call: &Call) -> Resul
     }
 }
 
-fn answer(shared: &Arc<Shared>, call: &Call, answer: HookAnswer) -> Result<Reply, ApiError> {
+fn answer_hook(shared: &Arc<Shared>, call: &Call, answer: HookAnswer) -> Result<Reply, ApiError> {
     let param = |name| call.params.require(name);
     let group = param("AutoScalingGroupName")?;
     let hook = param("LifecycleHookName")?;
     let instance = param("InstanceId")?;
-    shared.change(|cloud, now| cloud.answer_hook(group, hook, instance, answer, now))?;
+    shared.update(|cloud, now| cloud.answer_hook(group, hook, instance, answer, now))?;
     Ok(Reply::query(NAMESPACE, &call.action, |_| ()))
 }
 
 fn terminate(shared: &Arc<Shared>, call: &Call) -> Result<Reply, ApiError> {
     let instance = call.params.require("InstanceId")?;
     call.params.require("ShouldDecrementDesiredCapacity")?;
-    shared.change(|cloud, now| cloud.scale_in(instance, now))?;
+    shared.update(|cloud, now| cloud.scale_in(instance, now))?;
     Ok(Reply::query(NAMESPACE, &call.action, |_| ()))
 }
 
@@ -51,7 +51,7 @@ fn groups(cloud: &Cloud, params: &Params) -> Result<Reply, ApiError> {
     Ok(Reply::query(NAMESPACE, "DescribeAutoScalingGroups", |xml| {
         xml.list("AutoScalingGroups", "member", found, |xml, group| {
             xml.leaf("AutoScalingGroupName", &group.name);
-            xml.leaf("DesiredCapacity", cloud.members_of(&group.name));
+            xml.leaf("DesiredCapacity", cloud.member_count(&group.name));
             xml.leaf("HealthCheckType", if group.options.checks_balancer { "ELB" } else { "EC2" });
             xml.list("Tags", "member", [&group.name], |xml, name| {
                 xml.leaf("Key", "Name");
@@ -72,7 +72,7 @@ fn hooks(cloud: &Cloud, params: &Params) -> Result<Reply, ApiError> {
             xml.leaf("LifecycleHookName", name);
             xml.leaf("AutoScalingGroupName", &group.name);
             xml.leaf("LifecycleTransition", format!("autoscaling:EC2_INSTANCE_{transition}"));
-            xml.maybe("NotificationTargetARN", notifies);
+            xml.optional_leaf("NotificationTargetARN", notifies);
             xml.leaf("HeartbeatTimeout", seconds_at_least_one(timeout));
             xml.leaf("DefaultResult", "ABANDON");
         });

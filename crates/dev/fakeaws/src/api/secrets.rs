@@ -53,7 +53,7 @@ pub(super) fn reply(body: &Value) -> Reply {
 }
 
 /// An error in the JSON protocol's format.
-pub(super) fn api_error(api_error: &ApiError) -> Reply {
-    let body = json!({ "__type": api_error.code, "message": api_error.message });
-    Reply { status: api_error.status, ..reply(&body) }
+pub(super) fn api_error(error: &ApiError) -> Reply {
+    let body = json!({ "__type": error.code, "message": error.message });
+    Reply { status: error.status, ..reply(&body) }
 }

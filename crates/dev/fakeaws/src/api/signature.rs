@@ -40,11 +40,11 @@ pub(super) struct Claim {
 impl Claim {
     pub(super) fn of(call: &Call) -> Option<Self> {
         let header =
-            |name, in_address| call.header(name).map(str::to_owned).or_else(|| part(call, in_address));
+            |name, query_name| call.header(name).map(str::to_owned).or_else(|| auth_field(call, query_name));
         Some(Self {
-            credential: part(call, "Credential")?,
-            headers: part(call, "SignedHeaders")?,
-            signature: part(call, "Signature")?,
+            credential: auth_field(call, "Credential")?,
+            headers: auth_field(call, "SignedHeaders")?,
+            signature: auth_field(call, "Signature")?,
             date: header("x-amz-date", "Date").unwrap_or_default(),
             token: header("x-amz-security-token", "Security-Token"),
         })
@@ -61,7 +61,7 @@ impl Claim {
 }
 
 /// Reads a signature field from the `Authorization` header, or else from the query string.
-pub(super) fn part(call: &Call, name: &str) -> Option<String> {
+pub(super) fn auth_field(call: &Call, name: &str) -> Option<String> {
     match call.headers.get(AUTHORIZATION) {
         Some(header) => {
             let mut parts = header.to_str().ok()?.strip_prefix("AWS4-HMAC-SHA256 ")?.split(',');
@@ -89,8 +89,9 @@ pub(super) fn check(call: &Call, key: &Key, now: SystemTime) -> Result<(), ApiEr
     let Some(claim) = Claim::of(call) else {
         return Err(ApiError::new("AuthorizationHeaderMalformed", "The authorization header is malformed"));
     };
-    let mut needed = call.headers.keys().map(|name| name.as_str()).filter(|name| name.starts_with("x-amz-"));
-    if !claim.signs("host") || !needed.all(|name| claim.signs(name)) {
+    let mut amz_headers =
+        call.headers.keys().map(|name| name.as_str()).filter(|name| name.starts_with("x-amz-"));
+    if !claim.signs("host") || !amz_headers.all(|name| claim.signs(name)) {
         return forbidden("AccessDenied", "There were headers present in the request which were not signed");
     }
     // Timestamps in this format sort chronologically.
@@ -132,7 +133,9 @@ pub(super) fn signature(call: &Call, headers: &str, date: &str, scope: [&str; 2]
     let _ = write!(request, "\n{headers}\n{}", payload_hash(call));
 
     let scope = [date.get(..8).unwrap_or_default(), scope[0], scope[1], "aws4_request"];
-    let key = scope.iter().fold(format!("AWS4{secret}").into_bytes(), |key, word| hmac(&key, word).to_vec());
+    let key = scope
+        .iter()
+        .fold(format!("AWS4{secret}").into_bytes(), |key, component| hmac(&key, component).to_vec());
     let request = hex(&Sha256::digest(request));
     hex(&hmac(&key, &format!("AWS4-HMAC-SHA256\n{date}\n{}\n{request}", scope.join("/"))))
 }

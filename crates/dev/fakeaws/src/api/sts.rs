@@ -40,7 +40,7 @@ pub(super) fn execute(cloud: &Cloud, call: &Call, caller: &Caller) -> Result<Rep
 }
 
 /// An error in the format that the caller accepts.
-pub(super) fn api_error(call: &Call, api_error: &ApiError) -> Reply {
+pub(super) fn error_reply(call: &Call, api_error: &ApiError) -> Reply {
     if !wants_json(call) {
         return Reply::api_error(Service::Sts, api_error).without_declaration();
     }
@@ -66,7 +66,7 @@ fn check(call: &Call, key: &Key, region: &str, now: SystemTime) -> Result<(), Ap
     if claim.token != key.token() {
         return Err(answer::invalid(Service::Sts));
     }
-    // As on AWS, other headers need not be signed. A verifier that relies on one must check that it is.
+    // As on AWS, only `host` must be signed. A verifier that relies on another header must check that it is signed.
     if !claim.signs("host") {
         return Err(mismatch("'Host' or ':authority' must be a 'SignedHeader' in the AWS Authorization."));
     }
@@ -82,25 +82,26 @@ fn check(call: &Call, key: &Key, region: &str, now: SystemTime) -> Result<(), Ap
 }
 
 fn check_time(date: &str, now: SystemTime) -> Result<(), ApiError> {
-    let fits = |(at, byte): (usize, u8)| match at {
+    let is_valid_byte = |(index, byte): (usize, u8)| match index {
         8 => byte == b'T',
         15 => byte == b'Z',
         _ => byte.is_ascii_digit(),
     };
-    if date.len() != 16 || !date.bytes().enumerate().all(fits) {
+    if date.len() != 16 || !date.bytes().enumerate().all(is_valid_byte) {
         let text = format!("Date must be in ISO-8601 'basic format'. Got '{date}'.");
         return Err(ApiError::new("IncompleteSignature", text));
     }
-    let first = time::basic(now - SKEW);
-    let last = time::basic(now + SKEW);
+    let earliest = time::basic(now - SKEW);
+    let latest = time::basic(now + SKEW);
     let now = time::basic(now);
     // Timestamps in this format sort chronologically.
-    if date < first.as_str() {
-        let text = format!("Signature expired: {date} is now earlier than {first} ({now} - 15 min.)");
+    if date < earliest.as_str() {
+        let text = format!("Signature expired: {date} is now earlier than {earliest} ({now} - 15 min.)");
         return Err(mismatch(text));
     }
-    if date > last.as_str() {
-        let text = format!("Signature not yet current: {date} is still later than {last} ({now} + 15 min.)");
+    if date > latest.as_str() {
+        let text =
+            format!("Signature not yet current: {date} is still later than {latest} ({now} + 15 min.)");
         return Err(mismatch(text));
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! Load balancers and their listeners: which group gets requests.
+//! Load balancers, and the listeners that connect them to target groups.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -40,12 +40,12 @@ impl Cloud {
             let text = format!("A load balancer with the same name '{}' exists", new.name);
             return Err(ApiError::new("DuplicateLoadBalancerName", text));
         }
-        let digits = self.digits();
+        let suffix = self.next_arn_suffix();
         let kind = match new.kind {
             BalancerKind::Application => "app",
             BalancerKind::Network => "net",
         };
-        let arn = self.arn(&format!("loadbalancer/{kind}/{}/{digits}", new.name));
+        let arn = self.arn(&format!("loadbalancer/{kind}/{}/{suffix}", new.name));
         let mut zones = new.zones;
         if zones.is_empty() {
             zones = ["a", "b", "c"].map(|zone| format!("{}{zone}", self.settings.region)).to_vec();
@@ -63,10 +63,11 @@ impl Cloud {
         group: &str,
     ) -> Result<Listener, ApiError> {
         let group = self.group_named(group)?.arn.clone();
-        let found = self.balancers.iter().find(|known| known.name == balancer).ok_or_else(no_balancer)?;
+        let found =
+            self.balancers.iter().find(|known| known.name == balancer).ok_or_else(balancer_not_found)?;
         let balancer = found.arn.clone();
         let path = found.arn.replace(":loadbalancer/", ":listener/");
-        let arn = format!("{path}/{}", self.digits());
+        let arn = format!("{path}/{}", self.next_arn_suffix());
         let listener = Listener { arn, balancer, address, group };
         self.listeners.push(listener.clone());
         Ok(listener)
@@ -74,19 +75,19 @@ impl Cloud {
 
     pub(crate) fn balancer(&self, arn: &str) -> Result<&Balancer, ApiError> {
         check_arn(arn, ":loadbalancer/")?;
-        self.balancers.iter().find(|balancer| balancer.arn == arn).ok_or_else(no_balancer)
+        self.balancers.iter().find(|balancer| balancer.arn == arn).ok_or_else(balancer_not_found)
     }
 
     /// The load balancers that send to this group.
     pub(crate) fn balancers_of<'a>(&'a self, group: &'a Group) -> impl Iterator<Item = &'a Balancer> {
-        let sends = |balancer: &Balancer| {
-            let mut own = self.listeners.iter().filter(|listener| listener.balancer == balancer.arn);
-            own.any(|listener| listener.group == group.arn)
+        let routes_to_group = |balancer: &Balancer| {
+            let mut listeners = self.listeners.iter().filter(|listener| listener.balancer == balancer.arn);
+            listeners.any(|listener| listener.group == group.arn)
         };
-        self.balancers.iter().filter(move |balancer| sends(balancer))
+        self.balancers.iter().filter(move |balancer| routes_to_group(balancer))
     }
 }
 
-pub(crate) fn no_balancer() -> ApiError {
+pub(crate) fn balancer_not_found() -> ApiError {
     ApiError::new("LoadBalancerNotFound", "One or more load balancers not found")
 }

@@ -6,12 +6,12 @@ use std::{
 };
 
 use super::{
-    Cloud, Health, Member, Now, RegistrationId, Target, TargetAttributes, TargetState,
+    Cloud, Health, MemberId, RegistrationId, Target, TargetAttributes, TargetState, Uptime,
     instances::is_instance_id, targets::Failure,
 };
 use crate::{
     api_error::ApiError,
-    wire::{CheckBy, GroupOptions, TargetType},
+    wire::{CheckProtocol, GroupOptions, TargetType},
 };
 
 #[derive(Debug, Clone)]
@@ -24,7 +24,7 @@ pub(crate) struct Group {
 
 /// A health checker's next step.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Plan {
+pub(crate) enum CheckStep {
     /// The registration has ended.
     End,
     /// The first check is due after this delay.
@@ -38,32 +38,34 @@ pub(crate) enum Plan {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Check {
     pub(crate) address: SocketAddr,
-    pub(crate) by: CheckBy,
+    pub(crate) protocol: CheckProtocol,
     pub(crate) path: String,
-    pub(crate) healthy: (u16, u16),
+    pub(crate) healthy_codes: (u16, u16),
     pub(crate) timeout: Duration,
     pub(crate) interval: Duration,
 }
 
 impl Group {
     /// Deregisters the matching targets. Returns whether there were any.
-    pub(super) fn leave_where(&mut self, now: Now, leaves: impl Fn(&Target) -> bool) -> bool {
+    pub(super) fn deregister_where(&mut self, now: Uptime, predicate: impl Fn(&Target) -> bool) -> bool {
         let delay = self.options.deregistration_delay;
         let mut any = false;
-        for target in self.targets.iter_mut().filter(|target| target.leaving.is_none() && leaves(target)) {
-            target.leave(delay, now);
+        for target in
+            self.targets.iter_mut().filter(|target| target.deregistration.is_none() && predicate(target))
+        {
+            target.deregister(delay, now);
             any = true;
         }
         any
     }
 
     /// Removes the targets whose deregistration delay has passed.
-    pub(super) fn expire(&mut self, now: Now) -> Vec<Member> {
-        self.targets.extract_if(.., |target| target.is_gone(now)).map(|target| target.member).collect()
+    pub(super) fn expire(&mut self, now: Uptime) -> Vec<MemberId> {
+        self.targets.extract_if(.., |target| target.is_drained(now)).map(|target| target.member).collect()
     }
 
-    pub(crate) fn target(&self, id: &str, port: u16, now: Now) -> Option<&Target> {
-        self.targets.iter().find(|target| target.id == id && target.port == port && !target.is_gone(now))
+    pub(crate) fn target(&self, id: &str, port: u16, now: Uptime) -> Option<&Target> {
+        self.targets.iter().find(|target| target.id == id && target.port == port && !target.is_drained(now))
     }
 }
 
@@ -75,8 +77,8 @@ impl Cloud {
                 format!("A target group with the same name '{name}' exists, but with different settings");
             return Err(ApiError::new("DuplicateTargetGroupName", text));
         }
-        let digits = self.digits();
-        let arn = self.arn(&format!("targetgroup/{name}/{digits}"));
+        let suffix = self.next_arn_suffix();
+        let arn = self.arn(&format!("targetgroup/{name}/{suffix}"));
         self.groups.push(Group { name: name.to_owned(), arn, options, targets: Vec::new() });
         let last = self.groups.len() - 1;
         Ok(&mut self.groups[last])
@@ -91,16 +93,16 @@ impl Cloud {
     /// The group with this ARN.
     pub(crate) fn group(&self, arn: &str) -> Result<&Group, ApiError> {
         check_arn(arn, ":targetgroup/")?;
-        self.groups.iter().find(|group| group.arn == arn).ok_or_else(no_group)
+        self.groups.iter().find(|group| group.arn == arn).ok_or_else(group_not_found)
     }
 
     pub(crate) fn group_mut(&mut self, arn: &str) -> Result<&mut Group, ApiError> {
         check_arn(arn, ":targetgroup/")?;
-        self.groups.iter_mut().find(|group| group.arn == arn).ok_or_else(no_group)
+        self.groups.iter_mut().find(|group| group.arn == arn).ok_or_else(group_not_found)
     }
 
     pub(crate) fn group_named(&self, name: &str) -> Result<&Group, ApiError> {
-        self.groups.iter().find(|group| group.name == name).ok_or_else(no_group)
+        self.groups.iter().find(|group| group.name == name).ok_or_else(group_not_found)
     }
 
     /// Registers all targets or none. Returns the new registrations, which need health checks.
@@ -108,7 +110,7 @@ impl Cloud {
         &mut self,
         arn: &str,
         targets: &[(String, Option<u16>)],
-        now: Now,
+        now: Uptime,
     ) -> Result<Vec<RegistrationId>, ApiError> {
         let group = self.group(arn)?;
         let kind = group.options.target_type;
@@ -117,15 +119,15 @@ impl Cloud {
             TargetType::Instance => self.check_instances(targets, now)?,
             TargetType::Ip => check_ips(targets)?,
         }
-        let numbers: Vec<u64> = targets.iter().map(|_| self.number()).collect();
+        let numbers: Vec<u64> = targets.iter().map(|_| self.next_number()).collect();
         let group = self.group_mut(arn)?;
         let mut registrations = Vec::new();
         for ((id, port_override), number) in targets.iter().zip(numbers) {
             let port = port_override.unwrap_or(port);
-            let known = group.targets.iter_mut().find(|target| target.id == *id && target.port == port);
-            match known {
-                Some(target) if target.leaving.is_none() => continue,
-                Some(target) => target.begin(RegistrationId(number), now),
+            let existing = group.targets.iter_mut().find(|target| target.id == *id && target.port == port);
+            match existing {
+                Some(target) if target.deregistration.is_none() => continue,
+                Some(target) => target.reset(RegistrationId(number), now),
                 None => group.targets.push(Target::new(id, port, number, now)),
             }
             registrations.push(RegistrationId(number));
@@ -134,7 +136,7 @@ impl Cloud {
     }
 
     /// Stores the optional attributes of registered targets.
-    pub(crate) fn describe(
+    pub(crate) fn set_attributes(
         &mut self,
         arn: &str,
         targets: &[(String, Option<u16>)],
@@ -143,23 +145,23 @@ impl Cloud {
         let group = self.group_mut(arn)?;
         for ((id, port_override), attributes) in targets.iter().zip(attributes) {
             let port = port_override.unwrap_or(group.options.port);
-            let known = group.targets.iter_mut().find(|target| target.id == *id && target.port == port);
-            if let Some(target) = known {
+            let existing = group.targets.iter_mut().find(|target| target.id == *id && target.port == port);
+            if let Some(target) = existing {
                 target.attributes = attributes;
             }
         }
         Ok(())
     }
 
-    fn check_instances(&self, targets: &[(String, Option<u16>)], now: Now) -> Result<(), ApiError> {
+    fn check_instances(&self, targets: &[(String, Option<u16>)], now: Uptime) -> Result<(), ApiError> {
         if let Some((id, _)) = targets.iter().find(|(id, _)| !is_instance_id(id)) {
             return Err(ApiError::validation(format!("Instance ID '{id}' is not valid")));
         }
-        let named = |ids: Vec<&str>| format!("'{}'", ids.join("', '"));
+        let quote_list = |ids: Vec<&str>| format!("'{}'", ids.join("', '"));
         let ids = || targets.iter().map(|(id, _)| id.as_str());
         let unknown: Vec<&str> = ids().filter(|id| self.instance(id, now).is_err()).collect();
         if !unknown.is_empty() {
-            let text = format!("The following targets are not valid instances: {}", named(unknown));
+            let text = format!("The following targets are not valid instances: {}", quote_list(unknown));
             return Err(ApiError::new("InvalidTarget", text));
         }
         let is_down = |id: &&str| self.instance(id, now).is_ok_and(|instance| !instance.is_running(now));
@@ -167,7 +169,7 @@ impl Cloud {
         if !down.is_empty() {
             let text = format!(
                 "The following targets are not in a running state and cannot be registered: {}",
-                named(down)
+                quote_list(down)
             );
             return Err(ApiError::new("InvalidTarget", text));
         }
@@ -179,11 +181,11 @@ impl Cloud {
         &mut self,
         arn: &str,
         targets: &[(String, Option<u16>)],
-        now: Now,
+        now: Uptime,
     ) -> Result<(), ApiError> {
         let group = self.group_mut(arn)?;
         let port = group.options.port;
-        group.leave_where(now, |target| {
+        group.deregister_where(now, |target| {
             targets
                 .iter()
                 .any(|(id, port_override)| target.id == *id && target.port == port_override.unwrap_or(port))
@@ -192,39 +194,40 @@ impl Cloud {
     }
 
     /// Removes a target without draining, which the AWS API cannot do, and returns it.
-    pub(crate) fn drop_target(&mut self, arn: &str, id: &str, port: u16) -> Result<Vec<Member>, ApiError> {
+    pub(crate) fn drop_target(&mut self, arn: &str, id: &str, port: u16) -> Result<Vec<MemberId>, ApiError> {
         let targets = &mut self.group_mut(arn)?.targets;
-        let gone = targets.extract_if(.., |target| target.id == id && target.port == port);
-        Ok(gone.map(|target| target.member).collect())
+        let removed = targets.extract_if(.., |target| target.id == id && target.port == port);
+        Ok(removed.map(|target| target.member).collect())
     }
 
     /// A target's state as the API reports it.
-    pub(crate) fn state(&self, group: &Group, target: &Target, now: Now) -> TargetState {
-        if target.is_gone(now) {
+    pub(crate) fn state(&self, group: &Group, target: &Target, now: Uptime) -> TargetState {
+        if target.is_drained(now) {
             return TargetState::NotRegistered;
         }
-        if target.leaving.is_some() {
+        if target.deregistration.is_some() {
             return TargetState::Draining;
         }
         if !self.is_in_use(group, target) {
             return TargetState::NotInUse;
         }
-        if !self.can_run(group, target, now) {
+        if !self.is_target_running(group, target, now) {
             return TargetState::InvalidState;
         }
         match &target.health {
             Health::Healthy => TargetState::Healthy,
             Health::Unhealthy(failure) => TargetState::Unhealthy(failure.clone()),
-            Health::Unchecked if now < target.registered + self.settings.registration => {
+            Health::Unchecked if now < target.registered_at + self.settings.registration => {
                 TargetState::Registering
             }
             Health::Unchecked => TargetState::Checking,
         }
     }
 
-    fn can_run(&self, group: &Group, target: &Target, now: Now) -> bool {
-        let named = self.instances.iter().find(|instance| instance.id == target.id);
-        group.options.target_type == TargetType::Ip || named.is_some_and(|instance| instance.is_running(now))
+    fn is_target_running(&self, group: &Group, target: &Target, now: Uptime) -> bool {
+        let instance = self.instances.iter().find(|instance| instance.id == target.id);
+        group.options.target_type == TargetType::Ip
+            || instance.is_some_and(|instance| instance.is_running(now))
     }
 
     /// Whether a load balancer sends to this group, in the target's zone.
@@ -255,27 +258,27 @@ impl Cloud {
     }
 
     /// The next step of a registration's health checker.
-    pub(crate) fn plan(&self, arn: &str, registration_id: RegistrationId, now: Now) -> Plan {
+    pub(crate) fn next_check(&self, arn: &str, registration_id: RegistrationId, now: Uptime) -> CheckStep {
         let found = self.group(arn).ok();
         let found = found.and_then(|g| {
             g.targets.iter().find(|t| t.registration_id == registration_id).map(|target| (g, target))
         });
-        let Some((group, target)) = found else { return Plan::End };
+        let Some((group, target)) = found else { return CheckStep::End };
         let options = &group.options;
         match (self.state(group, target, now), self.address(target)) {
-            (TargetState::Draining | TargetState::NotRegistered, _) => Plan::End,
+            (TargetState::Draining | TargetState::NotRegistered, _) => CheckStep::End,
             (TargetState::Registering, _) => {
-                Plan::Wait((target.registered + self.settings.registration).saturating_sub(now))
+                CheckStep::Wait((target.registered_at + self.settings.registration).saturating_sub(now))
             }
             (TargetState::NotInUse | TargetState::InvalidState, _) | (_, None) => {
-                Plan::Idle(options.health_interval)
+                CheckStep::Idle(options.health_interval)
             }
             (TargetState::Checking | TargetState::Healthy | TargetState::Unhealthy(_), Some(address)) => {
-                Plan::Check(Check {
+                CheckStep::Check(Check {
                     address: SocketAddr::new(address.ip(), options.health_port.unwrap_or(target.port)),
-                    by: options.check_by,
+                    protocol: options.check_by,
                     path: options.health_path.clone(),
-                    healthy: options.healthy_codes,
+                    healthy_codes: options.healthy_codes,
                     timeout: options.health_timeout,
                     interval: options.health_interval,
                 })
@@ -285,12 +288,12 @@ impl Cloud {
 
     /// Records a health check. `None` means that the target cannot be checked, and resets its health.
     /// Returns whether the health changed.
-    pub(crate) fn checked(
+    pub(crate) fn record_check(
         &mut self,
         arn: &str,
         registration_id: RegistrationId,
         outcome: Option<Result<(), Failure>>,
-        now: Now,
+        now: Uptime,
     ) -> bool {
         let Ok(group) = self.group_mut(arn) else { return false };
         let thresholds = (group.options.healthy_threshold, group.options.unhealthy_threshold);
@@ -299,13 +302,13 @@ impl Cloud {
             return false;
         };
         match outcome {
-            Some(outcome) => target.checked(outcome, thresholds, now),
+            Some(outcome) => target.record_check(outcome, thresholds, now),
             None if target.health == Health::Unchecked => {
-                target.registered = now;
+                target.registered_at = now;
                 false
             }
             None => {
-                target.begin(registration_id, now);
+                target.reset(registration_id, now);
                 true
             }
         }
@@ -313,27 +316,27 @@ impl Cloud {
 
     /// The targets that may receive a request, and whether they are healthy. Without healthy targets, the group fails
     /// open to the unhealthy ones.
-    pub(crate) fn routable(&self, arn: &str, now: Now) -> (Vec<(Member, SocketAddr)>, bool) {
+    pub(crate) fn routable(&self, arn: &str, now: Uptime) -> (Vec<(MemberId, SocketAddr)>, bool) {
         let Ok(group) = self.group(arn) else { return (Vec::new(), true) };
         let propagation = group.options.propagation;
         let with_address = |target: &Target| Some((target.member, self.address(target)?));
-        let choose = |wanted: &dyn Fn(&Target) -> bool| {
-            let here = group.targets.iter().filter(|target| !self.is_shifted(group, target));
-            here.filter(|target| wanted(target)).filter_map(with_address).collect::<Vec<_>>()
+        let choose = |predicate: &dyn Fn(&Target) -> bool| {
+            let unshifted = group.targets.iter().filter(|target| !self.is_shifted(group, target));
+            unshifted.filter(|target| predicate(target)).filter_map(with_address).collect::<Vec<_>>()
         };
         let healthy = choose(&|target| match self.state(group, target, now) {
             TargetState::Healthy => target.since + propagation <= now,
-            TargetState::Draining => {
-                target.leaving.is_some_and(|leaving| leaving.was_healthy && now < leaving.since + propagation)
-            }
+            TargetState::Draining => target
+                .deregistration
+                .is_some_and(|leaving| leaving.was_healthy && now < leaving.since + propagation),
             _ => false,
         });
         if !healthy.is_empty() {
             return (healthy, true);
         }
         let unhealthy = choose(&|target| matches!(self.state(group, target, now), TargetState::Unhealthy(_)));
-        let open = unhealthy.is_empty();
-        (unhealthy, open)
+        let is_empty = unhealthy.is_empty();
+        (unhealthy, is_empty)
     }
 }
 
@@ -351,20 +354,20 @@ pub(crate) fn check_arn(arn: &str, part: &str) -> Result<(), ApiError> {
     if ok {
         return Ok(());
     }
-    let what = match part {
+    let resource = match part {
         ":targetgroup/" => "target group",
         ":listener/" => "listener",
         _ => "load balancer",
     };
-    Err(ApiError::validation(format!("'{arn}' is not a valid {what} ARN")))
+    Err(ApiError::validation(format!("'{arn}' is not a valid {resource} ARN")))
 }
 
-pub(super) fn check_name(what: &str, name: &str) -> Result<(), ApiError> {
+pub(super) fn check_name(resource: &str, name: &str) -> Result<(), ApiError> {
     let ok = matches!(name.len(), 1..=32) && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
-    let text = format!("{what} name '{name}' must be 1 to 32 letters, digits and hyphens");
+    let text = format!("{resource} name '{name}' must be 1 to 32 letters, digits and hyphens");
     if ok { Ok(()) } else { Err(ApiError::validation(text)) }
 }
 
-pub(crate) fn no_group() -> ApiError {
+pub(crate) fn group_not_found() -> ApiError {
     ApiError::new("TargetGroupNotFound", "One or more target groups not found")
 }

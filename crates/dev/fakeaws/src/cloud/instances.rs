@@ -2,10 +2,10 @@
 
 use std::{net::IpAddr, time::Duration};
 
-use super::{Cloud, Now, hex};
+use super::{Cloud, Uptime, hex};
 use crate::{
     api_error::ApiError,
-    wire::{Act, InstanceView, NewInstance, addresses},
+    wire::{InstanceAction, InstanceView, NewInstance, addresses},
 };
 
 /// The notice period of a spot interruption.
@@ -16,14 +16,14 @@ const USER_DATA_LIMIT_BYTES: usize = 16 << 10;
 pub(crate) struct Instance {
     pub(crate) id: String,
     pub(crate) zone: String,
-    pub(crate) launched: Now,
+    pub(crate) launched: Uptime,
     /// The launch parameters. Tags can change later.
     pub(crate) spec: NewInstance,
     /// The action and time of an announced spot interruption.
-    pub(crate) interruption: Option<(String, Now)>,
+    pub(crate) interruption: Option<(String, Uptime)>,
     desired: DesiredState,
     /// The end of the transitional state, such as `pending` or `stopping`.
-    until: Now,
+    until: Uptime,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,7 +46,7 @@ pub(crate) enum State {
 
 impl State {
     /// The state's code and name in the API.
-    pub(crate) fn named(self) -> (u16, &'static str) {
+    pub(crate) fn code_and_name(self) -> (u16, &'static str) {
         match self {
             Self::Pending => (0, "pending"),
             Self::Running => (16, "running"),
@@ -59,7 +59,7 @@ impl State {
 }
 
 impl Instance {
-    pub(crate) fn state(&self, now: Now) -> State {
+    pub(crate) fn state(&self, now: Uptime) -> State {
         match (self.desired, now < self.until) {
             (DesiredState::Started, true) => State::Pending,
             (DesiredState::Started, false) => State::Running,
@@ -71,45 +71,45 @@ impl Instance {
     }
 
     /// The code and message that explain why the instance is not running.
-    pub(crate) fn reason(&self, now: Now) -> Option<(&'static str, &'static str)> {
+    pub(crate) fn reason(&self, now: Uptime) -> Option<(&'static str, &'static str)> {
         const CODE: &str = "Client.UserInitiatedShutdown";
         let reason = (CODE, "Client.UserInitiatedShutdown: User initiated shutdown");
         (!matches!(self.state(now), State::Pending | State::Running)).then_some(reason)
     }
 
-    pub(crate) fn is_running(&self, now: Now) -> bool {
+    pub(crate) fn is_running(&self, now: Uptime) -> bool {
         self.state(now) == State::Running
     }
 
     /// Whether the instance is shutting down or terminated.
-    pub(crate) fn is_ending(&self, now: Now) -> bool {
+    pub(crate) fn is_terminating(&self, now: Uptime) -> bool {
         matches!(self.state(now), State::ShuttingDown | State::Terminated)
     }
 
     /// The instance's addresses. A terminated instance has none.
-    pub(crate) fn addresses(&self, now: Now) -> Option<&NewInstance> {
+    pub(crate) fn addresses(&self, now: Uptime) -> Option<&NewInstance> {
         (self.state(now) != State::Terminated).then_some(&self.spec)
     }
 
-    pub(crate) fn view(&self, now: Now) -> InstanceView {
+    pub(crate) fn view(&self, now: Uptime) -> InstanceView {
         let NewInstance { tags, private_ipv4, public_ipv4, ipv6, .. } = self.spec.clone();
         let id = self.id.clone();
         let zone = self.zone.clone();
-        let state = self.state(now).named().1.to_owned();
+        let state = self.state(now).code_and_name().1.to_owned();
         InstanceView { id, state, tags, zone, private_ipv4, public_ipv4, ipv6 }
     }
 }
 
 impl Cloud {
     /// Launches an instance.
-    pub(crate) fn launch(&mut self, new: NewInstance, now: Now) -> Result<&Instance, ApiError> {
-        let number = self.number();
+    pub(crate) fn launch(&mut self, new: NewInstance, now: Uptime) -> Result<&Instance, ApiError> {
+        let number = self.next_number();
         let id = new
             .id
             .clone()
             .unwrap_or_else(|| format!("i-0{}", &hex(format!("instance {number}").as_bytes(), 8)));
         if !is_instance_id(&id) {
-            return Err(malformed(&id));
+            return Err(malformed_id(&id));
         }
         if self.instances.iter().any(|instance| instance.id == id) {
             return Err(ApiError::new("InvalidInstanceID.Duplicate", format!("there is an instance {id}")));
@@ -130,36 +130,46 @@ impl Cloud {
     }
 
     /// Announces a spot interruption in the instance's metadata. `None` withdraws it.
-    pub(crate) fn interrupt(&mut self, id: &str, action: Option<String>, now: Now) -> Result<(), ApiError> {
+    pub(crate) fn interrupt(
+        &mut self,
+        id: &str,
+        action: Option<String>,
+        now: Uptime,
+    ) -> Result<(), ApiError> {
         self.instance_mut(id, now)?.interruption = action.map(|action| (action, now + SPOT_NOTICE));
         Ok(())
     }
 
     /// Terminates, stops, starts or forgets an instance.
-    pub(crate) fn act(&mut self, id: &str, act: Act, now: Now) -> Result<(), ApiError> {
+    pub(crate) fn apply_action(
+        &mut self,
+        id: &str,
+        act: InstanceAction,
+        now: Uptime,
+    ) -> Result<(), ApiError> {
         let pending = self.settings.pending;
         let stopping = self.settings.stopping;
-        let listed = self.settings.terminated_listed;
+        let retention = self.settings.terminated_listed;
         let instance = self.instance_mut(id, now)?;
         let (desired, delay) = match (act, instance.desired) {
-            (Act::Forget, _) => {
+            (InstanceAction::Forget, _) => {
                 instance.desired = DesiredState::Terminated;
-                instance.until = now.saturating_sub(listed);
+                instance.until = now.saturating_sub(retention);
                 self.instances.retain(|instance| instance.id != id);
                 return Ok(());
             }
-            (Act::Terminate, DesiredState::Started | DesiredState::Stopped) => {
+            (InstanceAction::Terminate, DesiredState::Started | DesiredState::Stopped) => {
                 (DesiredState::Terminated, stopping)
             }
-            (Act::Stop, DesiredState::Started) => (DesiredState::Stopped, stopping),
-            (Act::Start, DesiredState::Stopped) => (DesiredState::Started, pending),
-            (Act::Terminate, DesiredState::Terminated)
-            | (Act::Stop, DesiredState::Stopped)
-            | (Act::Start, DesiredState::Started) => {
+            (InstanceAction::Stop, DesiredState::Started) => (DesiredState::Stopped, stopping),
+            (InstanceAction::Start, DesiredState::Stopped) => (DesiredState::Started, pending),
+            (InstanceAction::Terminate, DesiredState::Terminated)
+            | (InstanceAction::Stop, DesiredState::Stopped)
+            | (InstanceAction::Start, DesiredState::Started) => {
                 return Ok(());
             }
-            (Act::Stop | Act::Start, DesiredState::Terminated) => {
-                let text = format!("The instance '{id}' is not in a state from which it can be {act:?}ed.");
+            (InstanceAction::Stop | InstanceAction::Start, DesiredState::Terminated) => {
+                let text = format!("The instance '{id}' is terminated, and cannot be started or stopped.");
                 return Err(ApiError::new("IncorrectInstanceState", text));
             }
         };
@@ -169,27 +179,27 @@ impl Cloud {
     }
 
     /// The visible instances, including recently terminated ones.
-    pub(crate) fn listed(&self, now: Now) -> impl Iterator<Item = &Instance> {
+    pub(crate) fn listed(&self, now: Uptime) -> impl Iterator<Item = &Instance> {
         let limit = self.settings.terminated_listed;
         self.instances
             .iter()
             .filter(move |instance| instance.state(now) != State::Terminated || now < instance.until + limit)
     }
 
-    pub(crate) fn instance(&self, id: &str, now: Now) -> Result<&Instance, ApiError> {
+    pub(crate) fn instance(&self, id: &str, now: Uptime) -> Result<&Instance, ApiError> {
         self.listed(now).find(|instance| instance.id == id).ok_or_else(|| unknown_instances(&[id]))
     }
 
-    pub(crate) fn instance_mut(&mut self, id: &str, now: Now) -> Result<&mut Instance, ApiError> {
+    pub(crate) fn instance_mut(&mut self, id: &str, now: Uptime) -> Result<&mut Instance, ApiError> {
         self.instance(id, now)?;
         self.instances.iter_mut().find(|instance| instance.id == id).ok_or_else(|| unknown_instances(&[id]))
     }
 
     /// The instance that has this address.
-    pub(crate) fn instance_at(&self, address: IpAddr, now: Now) -> Option<&Instance> {
-        self.instances
-            .iter()
-            .find(|instance| !instance.is_ending(now) && addresses(&instance.spec).any(|own| own == address))
+    pub(crate) fn instance_at(&self, address: IpAddr, now: Uptime) -> Option<&Instance> {
+        self.instances.iter().find(|instance| {
+            !instance.is_terminating(now) && addresses(&instance.spec).any(|own| own == address)
+        })
     }
 }
 
@@ -202,7 +212,7 @@ pub(crate) fn unknown_instances(ids: &[&str]) -> ApiError {
     ApiError::new("InvalidInstanceID.NotFound", text)
 }
 
-pub(crate) fn malformed(id: &str) -> ApiError {
+pub(crate) fn malformed_id(id: &str) -> ApiError {
     ApiError::new("InvalidInstanceID.Malformed", format!("Invalid id: \"{id}\""))
 }
 

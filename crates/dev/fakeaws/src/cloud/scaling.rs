@@ -1,11 +1,12 @@
-//! Auto Scaling groups and their lifecycle hooks. A group launches no instance: a test does that, and then adds it.
+//! Auto Scaling groups and their lifecycle hooks. A group never launches instances: a test launches each one, and adds
+//! it to the group with a tag.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Cloud, Now};
+use super::{Cloud, Uptime};
 use crate::{
     api_error::ApiError,
-    wire::{Act, LifecycleState, NewInstance, SCALING_TAG, ScalingOptions},
+    wire::{InstanceAction, LifecycleState, NewInstance, SCALING_TAG, ScalingOptions},
 };
 
 #[derive(Debug, Clone)]
@@ -13,7 +14,7 @@ pub(crate) struct ScalingGroup {
     pub(crate) name: String,
     pub(crate) options: ScalingOptions,
     launching: Vec<LaunchAction>,
-    leaving: Vec<Leaving>,
+    leaving: Vec<Termination>,
 }
 
 /// A new instance's wait for one launch hook.
@@ -22,7 +23,7 @@ struct LaunchAction {
     instance: String,
     hook: String,
     /// When the instance is abandoned.
-    until: Now,
+    until: Uptime,
 }
 
 /// A response to a lifecycle action.
@@ -35,23 +36,23 @@ pub(crate) enum HookAnswer {
 
 /// An instance that is being scaled in.
 #[derive(Debug, Clone)]
-struct Leaving {
+struct Termination {
     instance: String,
     /// When the termination hooks start.
-    waits_from: Now,
+    hooks_start: Uptime,
     /// The pending hooks and their deadlines.
-    hooks: Vec<(String, Now)>,
+    hooks: Vec<(String, Uptime)>,
 }
 
-impl Leaving {
-    fn is_over(&self, now: Now) -> bool {
-        self.waits_from <= now && self.hooks.iter().all(|(_, until)| *until <= now)
+impl Termination {
+    fn is_finished(&self, now: Uptime) -> bool {
+        self.hooks_start <= now && self.hooks.iter().all(|(_, until)| *until <= now)
     }
 }
 
 impl ScalingGroup {
     /// Returns whether the instance was waiting for a launch hook of this name.
-    fn answer_launch_hook(&mut self, hook: &str, instance: &str, answer: HookAnswer, now: Now) -> bool {
+    fn answer_launch_hook(&mut self, hook: &str, instance: &str, answer: HookAnswer, now: Uptime) -> bool {
         let is_active = |it: &LaunchAction| it.instance == instance && it.hook == hook && it.until > now;
         let Some(index) = self.launching.iter().position(is_active) else { return false };
         let Some(hook) = self.options.launch_hooks.iter().find(|it| it.name == hook) else { return false };
@@ -77,11 +78,11 @@ impl Cloud {
     }
 
     pub(crate) fn scaling_group(&self, name: &str) -> Result<&ScalingGroup, ApiError> {
-        self.scaling.iter().find(|group| group.name == name).ok_or_else(|| no_group(name))
+        self.scaling.iter().find(|group| group.name == name).ok_or_else(|| group_not_found(name))
     }
 
     /// The number of a group's instances that are not being scaled in.
-    pub(crate) fn members_of(&self, name: &str) -> usize {
+    pub(crate) fn member_count(&self, name: &str) -> usize {
         let is_member = |spec: &NewInstance| {
             spec.tags.get(SCALING_TAG).is_some_and(|group| group == name)
                 && spec.lifecycle.as_deref() != Some("Terminated")
@@ -93,12 +94,12 @@ impl Cloud {
     pub(crate) fn lifecycle_states(
         &self,
         name: &str,
-        now: Now,
+        now: Uptime,
     ) -> Result<BTreeMap<String, LifecycleState>, ApiError> {
         let group = self.scaling_group(name)?;
         let members = self.listed(now).filter(|it| it.spec.tags.get(SCALING_TAG) == Some(&group.name));
         let states = members.map(|instance| {
-            let state = if instance.is_ending(now) {
+            let state = if instance.is_terminating(now) {
                 LifecycleState::Terminated
             } else if group.leaving.iter().any(|leaving| leaving.instance == instance.id) {
                 LifecycleState::Terminating
@@ -112,14 +113,14 @@ impl Cloud {
         Ok(states.collect())
     }
 
-    fn scaling_group_of(&mut self, id: &str, now: Now) -> Result<&mut ScalingGroup, ApiError> {
+    fn scaling_group_of(&mut self, id: &str, now: Uptime) -> Result<&mut ScalingGroup, ApiError> {
         let name = self.instance(id, now)?.spec.tags.get(SCALING_TAG).cloned().unwrap_or_default();
-        self.scaling.iter_mut().find(|group| group.name == name).ok_or_else(|| no_group(&name))
+        self.scaling.iter_mut().find(|group| group.name == name).ok_or_else(|| group_not_found(&name))
     }
 
     /// Makes an instance wait for its group's launch hooks. As on AWS, its metadata already has the target
     /// state `InService`.
-    pub(crate) fn scale_out(&mut self, id: &str, now: Now) -> Result<(), ApiError> {
+    pub(crate) fn scale_out(&mut self, id: &str, now: Uptime) -> Result<(), ApiError> {
         let group = self.scaling_group_of(id, now)?;
         group.launching.extend(group.options.launch_hooks.iter().map(|hook| LaunchAction {
             instance: id.to_owned(),
@@ -129,13 +130,13 @@ impl Cloud {
         self.set_lifecycle(id, Some("InService".to_owned()), now)
     }
 
-    /// Starts a scale-in, which the instance's metadata announces. It is terminated after its hooks have ended.
-    pub(crate) fn scale_in(&mut self, id: &str, now: Now) -> Result<(), ApiError> {
+    /// Starts a scale-in, and announces it in the instance's metadata. The instance is terminated after its hooks end.
+    pub(crate) fn scale_in(&mut self, id: &str, now: Uptime) -> Result<(), ApiError> {
         let group = self.scaling_group_of(id, now)?;
         group.launching.retain(|action| action.instance != id);
-        let waits_from = now + group.options.before_hooks;
-        let hooks = group.options.hooks.iter().map(|hook| (hook.name.clone(), waits_from + hook.timeout));
-        group.leaving.push(Leaving { instance: id.to_owned(), waits_from, hooks: hooks.collect() });
+        let hooks_start = now + group.options.before_hooks;
+        let hooks = group.options.hooks.iter().map(|hook| (hook.name.clone(), hooks_start + hook.timeout));
+        group.leaving.push(Termination { instance: id.to_owned(), hooks_start, hooks: hooks.collect() });
         self.instance_mut(id, now)?.spec.lifecycle = Some("Terminated".to_owned());
         Ok(())
     }
@@ -145,7 +146,7 @@ impl Cloud {
         &mut self,
         id: &str,
         lifecycle: Option<String>,
-        now: Now,
+        now: Uptime,
     ) -> Result<(), ApiError> {
         self.instance_mut(id, now)?.spec.lifecycle = lifecycle;
         for group in &mut self.scaling {
@@ -161,16 +162,19 @@ impl Cloud {
         hook: &str,
         instance: &str,
         answer: HookAnswer,
-        now: Now,
+        now: Uptime,
     ) -> Result<(), ApiError> {
-        let group =
-            self.scaling.iter_mut().find(|known| known.name == group).ok_or_else(|| no_group(group))?;
+        let group = self
+            .scaling
+            .iter_mut()
+            .find(|known| known.name == group)
+            .ok_or_else(|| group_not_found(group))?;
         if group.answer_launch_hook(hook, instance, answer, now) {
             return Ok(());
         }
         let timeout = group.options.hooks.iter().find(|known| known.name == hook).map(|known| known.timeout);
         let leaving = group.leaving.iter_mut();
-        let leaving = leaving.filter(|leaving| leaving.instance == instance && leaving.waits_from <= now);
+        let leaving = leaving.filter(|leaving| leaving.instance == instance && leaving.hooks_start <= now);
         let mut waits = leaving.flat_map(|leaving| leaving.hooks.iter_mut());
         let wait = waits.find(|(name, until)| name == hook && now < *until);
         let (Some((_, until)), Some(timeout)) = (wait, timeout) else {
@@ -182,13 +186,13 @@ impl Cloud {
     }
 
     /// The instances whose launch hook has timed out or was answered with `ABANDON`.
-    pub(super) fn abandoned(&self, now: Now) -> impl Iterator<Item = &String> {
+    pub(super) fn abandoned(&self, now: Uptime) -> impl Iterator<Item = &String> {
         let actions = self.scaling.iter().flat_map(|group| &group.launching);
         actions.filter(move |action| action.until <= now).map(|action| &action.instance)
     }
 
     /// Starts the termination of abandoned instances, which runs the termination hooks.
-    pub(super) fn terminate_abandoned(&mut self, now: Now) {
+    pub(super) fn terminate_abandoned(&mut self, now: Uptime) {
         let abandoned: BTreeSet<String> = self.abandoned(now).cloned().collect();
         for group in &mut self.scaling {
             group.launching.retain(|action| !abandoned.contains(&action.instance));
@@ -200,22 +204,23 @@ impl Cloud {
     }
 
     /// Whether any instance has finished its termination hooks.
-    pub(super) fn is_scaling_in(&self, now: Now) -> bool {
-        self.scaling.iter().flat_map(|group| &group.leaving).any(|leaving| leaving.is_over(now))
+    pub(super) fn has_finished_termination_hooks(&self, now: Uptime) -> bool {
+        self.scaling.iter().flat_map(|group| &group.leaving).any(|leaving| leaving.is_finished(now))
     }
 
     /// Terminates the instances that have finished their termination hooks.
-    pub(super) fn finish_scaling_in(&mut self, now: Now) {
+    pub(super) fn finish_scaling_in(&mut self, now: Uptime) {
         let groups = self.scaling.iter_mut();
-        let over = groups.flat_map(|group| group.leaving.extract_if(.., move |leaving| leaving.is_over(now)));
-        let over: Vec<String> = over.map(|leaving| leaving.instance).collect();
-        for instance in over {
+        let finished =
+            groups.flat_map(|group| group.leaving.extract_if(.., move |leaving| leaving.is_finished(now)));
+        let finished: Vec<String> = finished.map(|leaving| leaving.instance).collect();
+        for instance in finished {
             // The instance may have been terminated already.
-            let _ = self.act(&instance, Act::Terminate, now);
+            let _ = self.apply_action(&instance, InstanceAction::Terminate, now);
         }
     }
 }
 
-fn no_group(name: &str) -> ApiError {
+fn group_not_found(name: &str) -> ApiError {
     ApiError::validation(format!("AutoScalingGroup name not found - AutoScalingGroup {name} not found"))
 }

@@ -1,10 +1,10 @@
 //! A target's health and deregistration.
 
-use super::Now;
+use super::Uptime;
 
 /// Identifies a target until it is removed. Registering it again while it drains keeps this id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Member(pub(crate) u64);
+pub(crate) struct MemberId(pub(crate) u64);
 
 /// Changes with each registration, so that health checks of an earlier one are ignored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -15,16 +15,16 @@ pub(crate) struct Target {
     /// Instance id or IP address.
     pub(crate) id: String,
     pub(crate) port: u16,
-    pub(crate) member: Member,
+    pub(crate) member: MemberId,
     pub(crate) registration_id: RegistrationId,
-    pub(crate) registered: Now,
+    pub(crate) registered_at: Uptime,
     pub(crate) health: Health,
     /// When `health` last changed.
-    pub(crate) since: Now,
+    pub(crate) since: Uptime,
     /// Consecutive passed checks.
     pub(crate) passed: u32,
     pub(crate) failed: u32,
-    pub(crate) leaving: Option<Leaving>,
+    pub(crate) deregistration: Option<Deregistration>,
     pub(crate) attributes: TargetAttributes,
 }
 
@@ -55,10 +55,10 @@ pub(crate) enum Failure {
 
 /// A deregistration in progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Leaving {
-    pub(crate) since: Now,
+pub(crate) struct Deregistration {
+    pub(crate) since: Uptime,
     /// The end of the deregistration delay.
-    pub(crate) until: Now,
+    pub(crate) until: Uptime,
     /// Whether the target was receiving requests.
     pub(crate) was_healthy: bool,
 }
@@ -114,24 +114,24 @@ impl TargetState {
 }
 
 impl Target {
-    pub(crate) fn new(id: &str, port: u16, number: u64, now: Now) -> Self {
+    pub(crate) fn new(id: &str, port: u16, number: u64, now: Uptime) -> Self {
         Self {
             id: id.to_owned(),
             port,
-            member: Member(number),
+            member: MemberId(number),
             registration_id: RegistrationId(number),
-            registered: now,
+            registered_at: now,
             health: Health::Unchecked,
             since: now,
             passed: 0,
             failed: 0,
-            leaving: None,
+            deregistration: None,
             attributes: TargetAttributes::default(),
         }
     }
 
     /// Resets the target, when it is registered again while draining or its checks restart.
-    pub(crate) fn begin(&mut self, registration_id: RegistrationId, now: Now) {
+    pub(crate) fn reset(&mut self, registration_id: RegistrationId, now: Uptime) {
         *self = Self {
             registration_id,
             member: self.member,
@@ -139,18 +139,23 @@ impl Target {
         };
     }
 
-    pub(crate) fn is_gone(&self, now: Now) -> bool {
-        self.leaving.is_some_and(|leaving| leaving.until <= now)
+    pub(crate) fn is_drained(&self, now: Uptime) -> bool {
+        self.deregistration.is_some_and(|leaving| leaving.until <= now)
     }
 
     /// Deregisters the target. Does nothing if it is already draining.
-    pub(crate) fn leave(&mut self, delay: Now, now: Now) {
+    pub(crate) fn deregister(&mut self, delay: Uptime, now: Uptime) {
         let was_healthy = self.health == Health::Healthy;
-        self.leaving.get_or_insert(Leaving { since: now, until: now + delay, was_healthy });
+        self.deregistration.get_or_insert(Deregistration { since: now, until: now + delay, was_healthy });
     }
 
     /// Records a health check. Returns whether the health changed.
-    pub(crate) fn checked(&mut self, outcome: Result<(), Failure>, thresholds: (u32, u32), now: Now) -> bool {
+    pub(crate) fn record_check(
+        &mut self,
+        outcome: Result<(), Failure>,
+        thresholds: (u32, u32),
+        now: Uptime,
+    ) -> bool {
         (self.passed, self.failed) =
             if outcome.is_ok() { (self.passed + 1, 0) } else { (0, self.failed + 1) };
         let (healthy, unhealthy) = thresholds;

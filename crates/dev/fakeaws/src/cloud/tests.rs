@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::*;
 use crate::wire::{
-    Act, GroupOptions, LaunchHook, LifecycleState, NewBalancer, NewInstance, SCALING_TAG, ScalingOptions,
-    TerminationHook,
+    GroupOptions, InstanceAction, LaunchHook, LifecycleState, NewBalancer, NewInstance, SCALING_TAG,
+    ScalingOptions, TerminationHook,
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -29,11 +29,11 @@ fn cloud() -> (Cloud, String, String) {
     (cloud, group, id)
 }
 
-fn state(cloud: &Cloud, id: &str, now: Now) -> &'static str {
+fn state(cloud: &Cloud, id: &str, now: Uptime) -> &'static str {
     cloud.instance(id, now).map_or("gone", |instance| instance.view(now).state.leak())
 }
 
-fn health(cloud: &Cloud, group: &str, now: Now) -> Vec<TargetState> {
+fn health(cloud: &Cloud, group: &str, now: Uptime) -> Vec<TargetState> {
     let group = cloud.group(group).unwrap();
     group.targets.iter().map(|target| cloud.state(group, target, now)).collect()
 }
@@ -42,15 +42,15 @@ fn health(cloud: &Cloud, group: &str, now: Now) -> Vec<TargetState> {
 fn instance_state_advances_with_time() {
     let (mut cloud, _, id) = cloud();
     assert_eq!((state(&cloud, &id, Duration::ZERO), state(&cloud, &id, SECOND)), ("pending", "running"));
-    cloud.act(&id, Act::Stop, 2 * SECOND).unwrap();
+    cloud.apply_action(&id, InstanceAction::Stop, 2 * SECOND).unwrap();
     assert_eq!((state(&cloud, &id, 2 * SECOND), state(&cloud, &id, 3 * SECOND)), ("stopping", "stopped"));
-    cloud.act(&id, Act::Terminate, 4 * SECOND).unwrap();
+    cloud.apply_action(&id, InstanceAction::Terminate, 4 * SECOND).unwrap();
     assert_eq!(
         (state(&cloud, &id, 4 * SECOND), state(&cloud, &id, 5 * SECOND)),
         ("shutting-down", "terminated")
     );
     assert_eq!((state(&cloud, &id, 14 * SECOND), state(&cloud, &id, 15 * SECOND)), ("terminated", "gone"));
-    assert!(cloud.act(&id, Act::Start, 6 * SECOND).is_err());
+    assert!(cloud.apply_action(&id, InstanceAction::Start, 6 * SECOND).is_err());
     assert!(cloud.instance(&id, 6 * SECOND).unwrap().addresses(6 * SECOND).is_none());
 }
 
@@ -59,7 +59,7 @@ fn address_is_reserved_until_termination() {
     let (mut cloud, _, id) = cloud();
     let new = || NewInstance { private_ipv4: Some([10, 0, 0, 1].into()), ..NewInstance::default() };
     assert_eq!(cloud.launch(new(), SECOND).unwrap_err().code, "InvalidIPAddress.InUse");
-    cloud.act(&id, Act::Terminate, SECOND).unwrap();
+    cloud.apply_action(&id, InstanceAction::Terminate, SECOND).unwrap();
     let second = cloud.launch(new(), SECOND).unwrap().id.clone();
     assert_eq!(cloud.instance_at([10, 0, 0, 1].into(), SECOND).unwrap().id, second);
 }
@@ -69,10 +69,10 @@ fn target_health_follows_check_thresholds() {
     let (mut cloud, group, id) = cloud();
     let registration_id = cloud.register(&group, &[(id, Some(80))], SECOND).unwrap()[0];
     assert_eq!(health(&cloud, &group, SECOND), [TargetState::Registering]);
-    assert_eq!(cloud.plan(&group, registration_id, SECOND), Plan::Wait(SECOND));
+    assert_eq!(cloud.next_check(&group, registration_id, SECOND), CheckStep::Wait(SECOND));
     assert_eq!(health(&cloud, &group, 2 * SECOND), [TargetState::Checking]);
     let mut check = |outcome| {
-        cloud.checked(&group, registration_id, Some(outcome), 3 * SECOND);
+        cloud.record_check(&group, registration_id, Some(outcome), 3 * SECOND);
         health(&cloud, &group, 3 * SECOND)
     };
     let bad = || Err(Failure::Code(503));
@@ -90,7 +90,7 @@ fn drain_uses_the_delay_set_at_deregistration() {
     let (mut cloud, group, id) = cloud();
     let target = [(id, Some(80))];
     let registration_id = cloud.register(&group, &target, SECOND).unwrap()[0];
-    cloud.checked(&group, registration_id, Some(Ok(())), 2 * SECOND);
+    cloud.record_check(&group, registration_id, Some(Ok(())), 2 * SECOND);
     cloud.deregister(&group, &target, 3 * SECOND).unwrap();
     cloud.group_mut(&group).unwrap().options.deregistration_delay = 100 * SECOND;
     cloud.deregister(&group, &target, 4 * SECOND).unwrap();
@@ -98,7 +98,7 @@ fn drain_uses_the_delay_set_at_deregistration() {
     assert_eq!(health(&cloud, &group, before), [TargetState::Draining]);
     assert!(!cloud.is_due(before) && cloud.is_due(8 * SECOND));
     assert_eq!(health(&cloud, &group, 8 * SECOND), [TargetState::NotRegistered]);
-    assert_eq!(cloud.plan(&group, registration_id, before), Plan::End);
+    assert_eq!(cloud.next_check(&group, registration_id, before), CheckStep::End);
     assert_eq!(cloud.advance(8 * SECOND).len(), 1);
     assert!(cloud.group(&group).unwrap().targets.is_empty());
     assert!(cloud.register(&group, &target, 9 * SECOND).unwrap().len() == 1);
@@ -117,9 +117,9 @@ fn reregistering_during_drain_restarts_checks() {
     cloud.deregister(&group, &target, 2 * SECOND).unwrap();
     let second = cloud.register(&group, &target, 3 * SECOND).unwrap()[0];
     assert_eq!(cloud.group(&group).unwrap().targets[0].member, member);
-    assert_eq!(cloud.plan(&group, first, 4 * SECOND), Plan::End);
-    assert!(!cloud.checked(&group, first, Some(Ok(())), 4 * SECOND), "a stale check was counted");
-    assert!(cloud.checked(&group, second, Some(Ok(())), 4 * SECOND));
+    assert_eq!(cloud.next_check(&group, first, 4 * SECOND), CheckStep::End);
+    assert!(!cloud.record_check(&group, first, Some(Ok(())), 4 * SECOND), "a stale check was counted");
+    assert!(cloud.record_check(&group, second, Some(Ok(())), 4 * SECOND));
 }
 
 #[test]
@@ -129,17 +129,17 @@ fn routing_prefers_healthy_targets_and_fails_open() {
     let routable = |cloud: &Cloud, now| cloud.routable(&group, now).0.len();
     assert_eq!(routable(&cloud, 2 * SECOND), 0);
     for _ in 0..2 {
-        cloud.checked(&group, registration_id, Some(Err(Failure::Broken)), 2 * SECOND);
+        cloud.record_check(&group, registration_id, Some(Err(Failure::Broken)), 2 * SECOND);
     }
     assert_eq!((routable(&cloud, 2 * SECOND), cloud.routable(&group, 2 * SECOND).1), (1, false));
     let other = cloud
         .launch(NewInstance { private_ipv4: Some([10, 0, 0, 2].into()), ..NewInstance::default() }, SECOND);
     let other = other.unwrap().id.clone();
     let other_registration = cloud.register(&group, &[(other.clone(), Some(80))], 2 * SECOND).unwrap()[0];
-    cloud.checked(&group, other_registration, Some(Ok(())), 3 * SECOND);
+    cloud.record_check(&group, other_registration, Some(Ok(())), 3 * SECOND);
     let (targets, healthy) = cloud.routable(&group, 3 * SECOND);
     assert_eq!((targets.len(), targets[0].1, healthy), (1, ([10, 0, 0, 2], 80).into(), true));
-    cloud.act(&other, Act::Terminate, 4 * SECOND).unwrap();
+    cloud.apply_action(&other, InstanceAction::Terminate, 4 * SECOND).unwrap();
     cloud.advance(4 * SECOND);
     assert_eq!(health(&cloud, &group, 4 * SECOND)[1], TargetState::Draining);
     assert_eq!(cloud.routable(&group, 4 * SECOND).0[0].1, ([10, 0, 0, 1], 80).into());
@@ -177,7 +177,7 @@ fn termination_hook_delays_scale_in_until_completed() {
 }
 
 /// An instance that waits for the hook `launch` from second 1 to second 11.
-fn launching() -> (Cloud, String) {
+fn cloud_with_launch_hook() -> (Cloud, String) {
     let (mut cloud, _, id) = cloud();
     cloud.instance_mut(&id, SECOND).unwrap().spec.tags.insert(SCALING_TAG.to_owned(), "web".to_owned());
     let options = ScalingOptions {
@@ -190,7 +190,7 @@ fn launching() -> (Cloud, String) {
     (cloud, id)
 }
 
-fn lifecycle_state(cloud: &mut Cloud, id: &str, now: Now) -> LifecycleState {
+fn lifecycle_state(cloud: &mut Cloud, id: &str, now: Uptime) -> LifecycleState {
     if cloud.is_due(now) {
         cloud.advance(now);
     }
@@ -204,7 +204,7 @@ fn launch_hook_answers_decide_the_state() {
         (HookAnswer::Heartbeat, LifecycleState::Pending, LifecycleState::Pending),
         (HookAnswer::Abandon, LifecycleState::Terminating, LifecycleState::Terminated),
     ] {
-        let (mut cloud, id) = launching();
+        let (mut cloud, id) = cloud_with_launch_hook();
         cloud.answer_hook("web", "launch", &id, answer, 2 * SECOND).unwrap();
         assert_eq!(lifecycle_state(&mut cloud, &id, 2 * SECOND), at_once, "{answer:?}");
         assert_eq!(lifecycle_state(&mut cloud, &id, 11 * SECOND), after_timeout, "{answer:?}");
@@ -213,7 +213,7 @@ fn launch_hook_answers_decide_the_state() {
 
 #[test]
 fn launch_hook_timeout_terminates_the_instance() {
-    let (mut cloud, id) = launching();
+    let (mut cloud, id) = cloud_with_launch_hook();
     assert!(cloud.answer_hook("web", "drain", &id, HookAnswer::Continue, 2 * SECOND).is_err());
     assert_eq!(lifecycle_state(&mut cloud, &id, 10 * SECOND), LifecycleState::Pending);
     assert!(cloud.answer_hook("web", "launch", &id, HookAnswer::Continue, 11 * SECOND).is_err());

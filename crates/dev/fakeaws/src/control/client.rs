@@ -9,9 +9,9 @@ use localbalancer::http::{SendError, send};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::wire::{
-    AccessKey, Act, BalancerView, CallCount, Counters, Credentials, Fault, GroupOptions, GroupView,
-    InstanceView, LifecycleState, ListenerView, Listening, NewBalancer, NewInstance, NewKey, NewListener,
-    Rate, Refused, Sample, ScalingOptions, TargetName, TargetView,
+    AccessKey, BalancerView, CallCount, Counters, Credentials, ErrorBody, Fault, GroupOptions, GroupView,
+    InstanceAction, InstanceView, LifecycleState, ListenerView, MetadataAddress, NewBalancer, NewInstance,
+    NewKey, NewListener, Rate, Sample, ScalingOptions, TargetName, TargetView,
 };
 
 /// Timeout of a call, including its response body.
@@ -50,7 +50,7 @@ impl Control {
         Self { authority: url.trim_start_matches("http://").trim_end_matches('/').to_owned() }
     }
 
-    /// Time since the server was started, as in samples.
+    /// The time since the server was started, on the same clock as `Sample::at_ms`.
     pub async fn now(&self) -> Result<Duration, ControlError> {
         self.call(Method::GET, "/now", &()).await.map(Duration::from_millis)
     }
@@ -72,8 +72,8 @@ impl Control {
     ///
     /// # Errors
     /// When the call fails, or the instance's state does not allow the action.
-    pub async fn act(&self, instance: &str, act: Act) -> Result<(), ControlError> {
-        self.call(Method::POST, &format!("/instances/{instance}/{}", act.word()), &()).await
+    pub async fn act(&self, instance: &str, action: InstanceAction) -> Result<(), ControlError> {
+        self.call(Method::POST, &format!("/instances/{instance}/{}", action.label()), &()).await
     }
 
     /// Replaces all tags of an instance.
@@ -92,8 +92,8 @@ impl Control {
     ///
     /// # Errors
     /// When the call fails, or there is no such instance.
-    pub async fn set_lifecycle(&self, instance: &str, wanted: Option<&str>) -> Result<(), ControlError> {
-        self.call(Method::PUT, &format!("/instances/{instance}/lifecycle"), &wanted).await
+    pub async fn set_lifecycle(&self, instance: &str, state: Option<&str>) -> Result<(), ControlError> {
+        self.call(Method::PUT, &format!("/instances/{instance}/lifecycle"), &state).await
     }
 
     /// Creates or updates an Auto Scaling group. Instances join it by [`SCALING_TAG`](crate::SCALING_TAG).
@@ -146,7 +146,8 @@ impl Control {
         address: SocketAddr,
     ) -> Result<SocketAddr, ControlError> {
         let path = format!("/instances/{instance}/metadata");
-        let Listening { address } = self.call(Method::POST, &path, &Listening { address }).await?;
+        let MetadataAddress { address } =
+            self.call(Method::POST, &path, &MetadataAddress { address }).await?;
         Ok(address)
     }
 
@@ -253,7 +254,7 @@ impl Control {
     }
 
     /// Sets the zones with an outage. EC2 then describes only instances in other zones, and only by id.
-    pub async fn disrupt(&self, zones: &[&str]) -> Result<(), ControlError> {
+    pub async fn set_disrupted_zones(&self, zones: &[&str]) -> Result<(), ControlError> {
         self.call(Method::PUT, "/disrupted", &zones).await
     }
 
@@ -277,7 +278,7 @@ impl Control {
     }
 
     /// Deletes and recreates a role. It gets a new id, and its session keys become invalid.
-    pub async fn remake_role(&self, role: &str) -> Result<(), ControlError> {
+    pub async fn recreate_role(&self, role: &str) -> Result<(), ControlError> {
         self.call(Method::POST, &format!("/roles/{role}/remake"), &()).await
     }
 
@@ -344,8 +345,10 @@ impl Control {
         let (head, body) = answer.response.into_parts();
         let body = body.collect().await?.to_bytes();
         if head.status != StatusCode::OK {
-            let text = serde_json::from_slice(&body)
-                .map_or_else(|_| String::from_utf8_lossy(&body).trim().to_owned(), |Refused { error }| error);
+            let text = serde_json::from_slice(&body).map_or_else(
+                |_| String::from_utf8_lossy(&body).trim().to_owned(),
+                |ErrorBody { error }| error,
+            );
             return Err(Cause::Status { status: head.status, text }.into());
         }
         Ok(serde_json::from_slice(&body)?)

@@ -49,8 +49,9 @@ use crate::{
     server::{listen, listen_for_metadata},
     shared::Shared,
     wire::{
-        AccessKey, Act, BalancerView, Credentials, Fault, GroupOptions, GroupView, ListenerView, Listening,
-        NewBalancer, NewInstance, NewKey, NewListener, Rate, Refused, TargetName, TargetView,
+        AccessKey, BalancerView, Credentials, ErrorBody, Fault, GroupOptions, GroupView, InstanceAction,
+        ListenerView, MetadataAddress, NewBalancer, NewInstance, NewKey, NewListener, Rate, TargetName,
+        TargetView,
     },
 };
 
@@ -59,13 +60,13 @@ const BODY_LIMIT_BYTES: usize = 64 * 1024 * 1024;
 type Outcome = Result<Bytes, (StatusCode, String)>;
 
 /// Handles one request.
-pub(crate) async fn answer(
+pub(crate) async fn handle(
     shared: Arc<Shared>,
     request: Request<Incoming>,
 ) -> Result<Response<Full<Bytes>>, Infallible> {
     let (status, body) = match route(&shared, request).await {
         Ok(body) => (StatusCode::OK, body),
-        Err((status, error)) => (status, json(&Refused { error }).unwrap_or_default()),
+        Err((status, error)) => (status, json(&ErrorBody { error }).unwrap_or_default()),
     };
     let mut response = Response::new(Full::new(body));
     *response.status_mut() = status;
@@ -88,7 +89,7 @@ async fn route(shared: &Arc<Shared>, request: Request<Incoming>) -> Outcome {
         ["groups", name, rest @ ..] => groups(shared, &head.method, name, rest, &body),
         ["balancers", rest @ ..] => balancers(shared, &head.method, rest, &body).await,
         ["objects", bucket, key @ ..] => objects(shared, &head.method, bucket, &decode(&key.join("/")), body),
-        rest => others(shared, &head.method, rest, &body),
+        rest => other_routes(shared, &head.method, rest, &body),
     }
 }
 
@@ -101,8 +102,8 @@ async fn instances(shared: &Arc<Shared>, method: &Method, path: &[&str], body: &
         }
         (&Method::POST, []) => {
             let new: NewInstance = parse(body)?;
-            let created = shared.change(|cloud, now| Ok(cloud.launch(new, now)?.view(now)));
-            json(&created.map_err(refused)?)
+            let created = shared.update(|cloud, now| Ok(cloud.launch(new, now)?.view(now)));
+            json(&created.map_err(conflict)?)
         }
         (&Method::PUT, [id, "tags"]) => {
             let tags = parse(body)?;
@@ -110,32 +111,33 @@ async fn instances(shared: &Arc<Shared>, method: &Method, path: &[&str], body: &
                 cloud.instance_mut(id, now)?.spec.tags = tags;
                 Ok(())
             };
-            json(&shared.change(set).map_err(refused)?)
+            json(&shared.update(set).map_err(conflict)?)
         }
         (&Method::PUT, [id, "lifecycle"]) => {
             let lifecycle = parse(body)?;
-            json(&shared.change(|cloud, now| cloud.set_lifecycle(id, lifecycle, now)).map_err(refused)?)
+            json(&shared.update(|cloud, now| cloud.set_lifecycle(id, lifecycle, now)).map_err(conflict)?)
         }
         (&Method::PUT, [id, "interruption"]) => {
             let action = parse(body)?;
-            json(&shared.change(|cloud, now| cloud.interrupt(id, action, now)).map_err(refused)?)
+            json(&shared.update(|cloud, now| cloud.interrupt(id, action, now)).map_err(conflict)?)
         }
         (&Method::POST, [id, "scale-out"]) => {
-            json(&shared.change(|cloud, now| cloud.scale_out(id, now)).map_err(refused)?)
+            json(&shared.update(|cloud, now| cloud.scale_out(id, now)).map_err(conflict)?)
         }
         (&Method::POST, [id, "scale-in"]) => {
-            json(&shared.change(|cloud, now| cloud.scale_in(id, now)).map_err(refused)?)
+            json(&shared.update(|cloud, now| cloud.scale_in(id, now)).map_err(conflict)?)
         }
         (&Method::POST, [id, "metadata"]) => {
-            let Listening { address } = parse(body)?;
-            shared.change(|cloud, now| cloud.instance(id, now).map(drop)).map_err(refused)?;
+            let MetadataAddress { address } = parse(body)?;
+            shared.update(|cloud, now| cloud.instance(id, now).map(drop)).map_err(conflict)?;
             let instance = Some(Arc::from(*id));
-            let address = listen_for_metadata(shared, address, instance).await.map_err(not_bound(address))?;
-            json(&Listening { address })
+            let address =
+                listen_for_metadata(shared, address, instance).await.map_err(bind_error(address))?;
+            json(&MetadataAddress { address })
         }
-        (&Method::POST, [id, word]) => match Act::of_word(word) {
-            Some(act) => {
-                shared.act(id, act).map_err(refused)?;
+        (&Method::POST, [id, segment]) => match InstanceAction::from_label(segment) {
+            Some(action) => {
+                shared.apply_action(id, action).map_err(conflict)?;
                 json(&())
             }
             None => no_such_call(method, path),
@@ -147,10 +149,10 @@ async fn instances(shared: &Arc<Shared>, method: &Method, path: &[&str], body: &
 fn groups(shared: &Arc<Shared>, method: &Method, name: &str, path: &[&str], body: &Bytes) -> Outcome {
     if (method, path) == (&Method::PUT, &[]) {
         let options: GroupOptions = parse(body)?;
-        let created = shared.change(|cloud, _| put_group(cloud, name, options));
-        return json(&created.map_err(refused)?);
+        let created = shared.update(|cloud, _| put_group(cloud, name, options));
+        return json(&created.map_err(conflict)?);
     }
-    let arn = shared.lock().cloud().group_named(name).map(|group| group.arn.clone()).map_err(refused)?;
+    let arn = shared.lock().cloud().group_named(name).map(|group| group.arn.clone()).map_err(conflict)?;
     match (method, path) {
         (&Method::GET, ["targets"]) => json(&targets(shared, &arn)),
         (&Method::GET, ["counters"]) => json(&shared.lock().plane.counters(&arn)),
@@ -161,27 +163,27 @@ fn groups(shared: &Arc<Shared>, method: &Method, name: &str, path: &[&str], body
         }
         (&Method::POST, ["deregister"]) => {
             let TargetName { id, port } = parse(body)?;
-            let leave = |cloud: &mut Cloud, now| cloud.deregister(&arn, &[(id, Some(port))], now);
-            json(&shared.change(leave).map_err(refused)?)
+            let deregister = |cloud: &mut Cloud, now| cloud.deregister(&arn, &[(id, Some(port))], now);
+            json(&shared.update(deregister).map_err(conflict)?)
         }
         (&Method::POST, ["drop"]) => {
             let TargetName { id, port } = parse(body)?;
-            json(&shared.drop_target(&arn, &id, port).map_err(refused)?)
+            json(&shared.drop_target(&arn, &id, port).map_err(conflict)?)
         }
         (&Method::DELETE, ["listeners"]) => {
             let detach = |cloud: &mut Cloud, _| {
                 cloud.listeners.retain(|listener| listener.group != arn);
                 Ok(())
             };
-            json(&shared.change(detach).map_err(refused)?)
+            json(&shared.update(detach).map_err(conflict)?)
         }
         _ => no_such_call(method, path),
     }
 }
 
 fn put_group(cloud: &mut Cloud, name: &str, options: GroupOptions) -> Result<GroupView, ApiError> {
-    let known = cloud.group_named(name).map(|group| group.arn.clone());
-    let group = match known {
+    let existing = cloud.group_named(name).map(|group| group.arn.clone());
+    let group = match existing {
         Ok(arn) => {
             let group = cloud.group_mut(&arn)?;
             group.options = GroupOptions { target_type: group.options.target_type, ..options };
@@ -196,8 +198,8 @@ fn targets(shared: &Shared, arn: &str) -> Vec<TargetView> {
     let now = shared.now();
     let world = shared.lock();
     let Ok(group) = world.cloud().group(arn) else { return Vec::new() };
-    let known = group.targets.iter().filter(|target| !target.is_gone(now));
-    let view = known.map(|target| {
+    let existing = group.targets.iter().filter(|target| !target.is_drained(now));
+    let view = existing.map(|target| {
         let state = world.cloud().state(group, target, now);
         let (state, reason, _) = state.api_fields();
         TargetView {
@@ -215,16 +217,16 @@ async fn balancers(shared: &Arc<Shared>, method: &Method, path: &[&str], body: &
     match (method, path) {
         (&Method::POST, []) => {
             let new: NewBalancer = parse(body)?;
-            let created = shared.change(|cloud, _| {
+            let created = shared.update(|cloud, _| {
                 let created = cloud.make_balancer(new)?;
                 Ok(BalancerView { name: created.name.clone(), arn: created.arn.clone() })
             });
-            json(&created.map_err(refused)?)
+            json(&created.map_err(conflict)?)
         }
         (&Method::POST, [balancer, "listeners"]) => {
             let NewListener { address, group } = parse(body)?;
             let view = listen(shared, balancer, address, &group).await;
-            let ListenerView { arn, address } = view.map_err(not_bound(address))?.map_err(refused)?;
+            let ListenerView { arn, address } = view.map_err(bind_error(address))?.map_err(conflict)?;
             json(&ListenerView { arn, address })
         }
         _ => no_such_call(method, path),
@@ -232,18 +234,18 @@ async fn balancers(shared: &Arc<Shared>, method: &Method, path: &[&str], body: &
 }
 
 fn objects(shared: &Shared, method: &Method, bucket: &str, key: &str, body: Bytes) -> Outcome {
-    let done = match *method {
-        Method::PUT => shared.change(|cloud, now| Ok(cloud.objects.put(bucket, key, body, now).etag.clone())),
-        Method::DELETE => shared.change(|cloud, _| {
+    let result = match *method {
+        Method::PUT => shared.update(|cloud, now| Ok(cloud.objects.put(bucket, key, body, now).etag.clone())),
+        Method::DELETE => shared.update(|cloud, _| {
             cloud.objects.remove(bucket, key);
             Ok(String::new())
         }),
         _ => return no_such_call(method, &["objects", bucket, key]),
     };
-    json(&done.map_err(refused)?)
+    json(&result.map_err(conflict)?)
 }
 
-fn others(shared: &Shared, method: &Method, path: &[&str], body: &Bytes) -> Outcome {
+fn other_routes(shared: &Shared, method: &Method, path: &[&str], body: &Bytes) -> Outcome {
     let now = shared.now();
     match (method, path) {
         (&Method::GET, ["now"]) => return json(&millis(now)),
@@ -254,7 +256,7 @@ fn others(shared: &Shared, method: &Method, path: &[&str], body: &Bytes) -> Outc
         }
         (&Method::DELETE, ["faults"]) => shared.lock().faults.clear(),
         (&Method::GET, ["scaling", name]) => {
-            return json(&shared.lock().cloud().lifecycle_states(name, now).map_err(refused)?);
+            return json(&shared.lock().cloud().lifecycle_states(name, now).map_err(conflict)?);
         }
         (&Method::PUT, ["scaling", name]) => {
             let options = parse(body)?;
@@ -262,7 +264,7 @@ fn others(shared: &Shared, method: &Method, path: &[&str], body: &Bytes) -> Outc
                 cloud.put_scaling_group(name, options);
                 Ok(())
             };
-            shared.change(put).map_err(refused)?;
+            shared.update(put).map_err(conflict)?;
         }
         (&Method::PUT, ["rates"]) => {
             let rates: Vec<Rate> = parse(body)?;
@@ -271,10 +273,10 @@ fn others(shared: &Shared, method: &Method, path: &[&str], body: &Bytes) -> Outc
         (&Method::PUT, ["disrupted"]) => {
             let zones = parse(body)?;
             let set = |cloud: &mut Cloud, _| {
-                cloud.disrupted = zones;
+                cloud.disrupted_zones = zones;
                 Ok(())
             };
-            shared.change(set).map_err(refused)?;
+            shared.update(set).map_err(conflict)?;
         }
         (&Method::PUT, ["allowed"]) => {
             let allowed: Option<Vec<String>> = parse(body)?;
@@ -284,11 +286,11 @@ fn others(shared: &Shared, method: &Method, path: &[&str], body: &Bytes) -> Outc
             let mode: Credentials = parse(body)?;
             shared.lock().keys.set(mode, now);
         }
-        (&Method::POST, ["keys"]) => return json(&make_key(shared, parse(body)?).map_err(refused)?),
+        (&Method::POST, ["keys"]) => return json(&make_key(shared, parse(body)?).map_err(conflict)?),
         (&Method::POST, ["roles", name, "remake"]) => {
             let mut world = shared.lock();
             let account = world.cloud().settings.account.clone();
-            world.keys.remake(&account, name);
+            world.keys.recreate_role(&account, name);
         }
         (&Method::GET, ["calls"]) => return json(&shared.calls()),
         (&Method::DELETE, ["calls"]) => shared.reset_calls(),
@@ -312,11 +314,11 @@ fn no_such_call(method: &Method, path: &[&str]) -> Outcome {
     Err((StatusCode::NOT_FOUND, format!("no such call: {method} .../{}", path.join("/"))))
 }
 
-fn refused(ApiError { code, message, .. }: ApiError) -> (StatusCode, String) {
+fn conflict(ApiError { code, message, .. }: ApiError) -> (StatusCode, String) {
     (StatusCode::CONFLICT, format!("{code}: {message}"))
 }
 
-fn not_bound(address: SocketAddr) -> impl Fn(std::io::Error) -> (StatusCode, String) {
+fn bind_error(address: SocketAddr) -> impl Fn(std::io::Error) -> (StatusCode, String) {
     move |error| (StatusCode::CONFLICT, format!("listen on {address}: {error}"))
 }
 

@@ -9,26 +9,26 @@ use localbalancer::http::send;
 use tokio::net::TcpStream;
 
 use crate::{
-    cloud::{Check, Failure, Plan, RegistrationId},
+    cloud::{Check, CheckStep, Failure, RegistrationId},
     shared::Shared,
-    wire::CheckBy,
+    wire::CheckProtocol,
 };
 
 /// Checks one target until its registration ends.
 pub(crate) async fn check(shared: Arc<Shared>, group: String, registration_id: RegistrationId) {
     loop {
         let now = shared.now();
-        let plan = shared.lock().cloud().plan(&group, registration_id, now);
+        let plan = shared.lock().cloud().next_check(&group, registration_id, now);
         let pause = match plan {
-            Plan::End => return,
-            Plan::Wait(time) => time,
-            Plan::Idle(time) => {
-                shared.checked(&group, registration_id, None);
+            CheckStep::End => return,
+            CheckStep::Wait(time) => time,
+            CheckStep::Idle(time) => {
+                shared.record_check(&group, registration_id, None);
                 time
             }
-            Plan::Check(check) => {
+            CheckStep::Check(check) => {
                 let result = tokio::time::timeout(check.timeout, probe(&check)).await;
-                shared.checked(&group, registration_id, Some(result.unwrap_or(Err(Failure::Timeout))));
+                shared.record_check(&group, registration_id, Some(result.unwrap_or(Err(Failure::Timeout))));
                 check.interval
             }
         };
@@ -37,9 +37,9 @@ pub(crate) async fn check(shared: Arc<Shared>, group: String, registration_id: R
 }
 
 async fn probe(check: &Check) -> Result<(), Failure> {
-    match check.by {
-        CheckBy::Tcp => TcpStream::connect(check.address).await.map(drop).map_err(|_| Failure::Broken),
-        CheckBy::Http => {
+    match check.protocol {
+        CheckProtocol::Tcp => TcpStream::connect(check.address).await.map(drop).map_err(|_| Failure::Broken),
+        CheckProtocol::Http => {
             let request = Request::get(&check.path)
                 .header("host", check.address.to_string())
                 .header("user-agent", "ELB-HealthChecker/2.0")
@@ -48,7 +48,7 @@ async fn probe(check: &Check) -> Result<(), Failure> {
                 .map_err(|_| Failure::Broken)?;
             let answer = send(check.address, request).await.map_err(|_| Failure::Broken)?;
             let code = answer.response.status().as_u16();
-            let (lowest, highest) = check.healthy;
+            let (lowest, highest) = check.healthy_codes;
             if (lowest..=highest).contains(&code) { Ok(()) } else { Err(Failure::Code(code)) }
         }
     }

@@ -14,23 +14,23 @@ use tokio_util::task::AbortOnDropHandle;
 
 /// The time of the last activity.
 #[derive(Debug, Clone)]
-pub(crate) struct Idle(Arc<Mutex<Instant>>);
+pub(crate) struct IdleTracker(Arc<Mutex<Instant>>);
 
-impl Default for Idle {
+impl Default for IdleTracker {
     fn default() -> Self {
         Self(Arc::new(Mutex::new(Instant::now())))
     }
 }
 
-impl Idle {
+impl IdleTracker {
     fn touch(&self) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
     }
 
-    /// Resolves after `time` without activity.
-    pub(crate) async fn wait_for_timeout(&self, time: Duration) {
+    /// Resolves after `timeout` without activity.
+    pub(crate) async fn wait_for_timeout(&self, timeout: Duration) {
         loop {
-            let until = *self.0.lock().unwrap_or_else(PoisonError::into_inner) + time;
+            let until = *self.0.lock().unwrap_or_else(PoisonError::into_inner) + timeout;
             if until <= Instant::now() {
                 return;
             }
@@ -40,20 +40,20 @@ impl Idle {
 }
 
 /// A body that records each frame as activity.
-pub(crate) struct Watched<B> {
+pub(crate) struct TrackedBody<B> {
     inner: B,
-    idle: Idle,
+    idle: IdleTracker,
     /// The timeout task, which is aborted when the body is dropped.
-    _watch: Option<AbortOnDropHandle<()>>,
+    _timer: Option<AbortOnDropHandle<()>>,
 }
 
-impl<B> Watched<B> {
-    pub(crate) fn new(inner: B, idle: Idle, watch: Option<AbortOnDropHandle<()>>) -> Self {
-        Self { inner, idle, _watch: watch }
+impl<B> TrackedBody<B> {
+    pub(crate) fn new(inner: B, idle: IdleTracker, timer: Option<AbortOnDropHandle<()>>) -> Self {
+        Self { inner, idle, _timer: timer }
     }
 }
 
-impl<B: Body<Data = Bytes> + Unpin> Body for Watched<B> {
+impl<B: Body<Data = Bytes> + Unpin> Body for TrackedBody<B> {
     type Data = Bytes;
     type Error = B::Error;
 
@@ -85,13 +85,13 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn each_frame_resets_the_idle_timeout() {
-        let idle = Idle::default();
+        let idle = IdleTracker::default();
         let began = Instant::now();
         let activity = idle.clone();
         let sender = tokio::spawn(async move {
             for _ in 0..5 {
                 tokio::time::sleep(SECOND).await;
-                let body = Watched::new(Full::new(Bytes::from_static(b"part")), activity.clone(), None);
+                let body = TrackedBody::new(Full::new(Bytes::from_static(b"part")), activity.clone(), None);
                 assert_eq!(body.collect().await.unwrap().to_bytes(), "part");
             }
         });

@@ -7,11 +7,11 @@ pub(crate) mod nlb;
 
 use std::{collections::BTreeMap, time::Duration};
 
-use localbalancer::proxy::{End, Route};
+use localbalancer::proxy::{RequestOutcome, Route};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    cloud::{Cloud, Group, Member, Now, TargetState},
+    cloud::{Cloud, Group, MemberId, TargetState, Uptime},
     wire::{Counters, Sample},
 };
 
@@ -19,14 +19,14 @@ use crate::{
 const SAMPLES_LIMIT: usize = 100_000;
 
 #[derive(Debug, Default)]
-pub(crate) struct Plane {
+pub(crate) struct DataPlane {
     groups: BTreeMap<String, GroupTraffic>,
-    members: BTreeMap<Member, MemberTraffic>,
+    members: BTreeMap<MemberId, MemberTraffic>,
 }
 
 #[derive(Debug, Default)]
 struct GroupTraffic {
-    turn: usize,
+    last_index: usize,
     counters: Counters,
     samples: Vec<Sample>,
 }
@@ -34,12 +34,12 @@ struct GroupTraffic {
 #[derive(Debug, Default)]
 struct MemberTraffic {
     in_flight: u32,
-    cut: CancellationToken,
+    abort: CancellationToken,
 }
 
-impl Plane {
+impl DataPlane {
     /// Chooses a target of the group by round robin.
-    pub(crate) fn pick(&mut self, cloud: &Cloud, arn: &str, now: Now) -> Option<(Member, Route)> {
+    pub(crate) fn pick(&mut self, cloud: &Cloud, arn: &str, now: Uptime) -> Option<(MemberId, Route)> {
         let (targets, healthy) = cloud.routable(arn, now);
         let group = self.groups.entry(arn.to_owned()).or_default();
         group.counters.requests += 1;
@@ -48,49 +48,55 @@ impl Plane {
             return None;
         }
         group.counters.failed_open += u64::from(!healthy);
-        group.turn = (group.turn + 1) % targets.len();
-        let (member, address) = targets[group.turn];
+        group.last_index = (group.last_index + 1) % targets.len();
+        let (member, address) = targets[group.last_index];
         let traffic = self.members.entry(member).or_default();
         traffic.in_flight += 1;
-        Some((member, Route { address, cut: traffic.cut.clone() }))
+        Some((member, Route { address, abort: traffic.abort.clone() }))
     }
 
     /// Records a request's outcome. `timed_out` means that the idle timeout aborted it.
-    pub(crate) fn ended(&mut self, arn: &str, member: Member, end: End, timed_out: bool) {
+    pub(crate) fn record_outcome(
+        &mut self,
+        arn: &str,
+        member: MemberId,
+        end: RequestOutcome,
+        timed_out: bool,
+    ) {
         let counters = &mut self.groups.entry(arn.to_owned()).or_default().counters;
         *match end {
-            End::Completed => &mut counters.completed,
-            End::Unreachable => &mut counters.unreachable,
-            End::NoAnswer => &mut counters.no_answer,
-            End::BrokenAnswer => &mut counters.broken_answer,
-            End::Cut if timed_out => &mut counters.timed_out,
-            End::Cut => &mut counters.cut,
-            End::CallerGone => &mut counters.caller_gone,
+            RequestOutcome::Completed => &mut counters.completed,
+            RequestOutcome::Unreachable => &mut counters.unreachable,
+            RequestOutcome::NoAnswer => &mut counters.no_answer,
+            RequestOutcome::BrokenAnswer => &mut counters.broken_answer,
+            RequestOutcome::Aborted if timed_out => &mut counters.timed_out,
+            RequestOutcome::Aborted => &mut counters.cut,
+            RequestOutcome::CallerGone => &mut counters.caller_gone,
         } += 1;
         if let Some(traffic) = self.members.get_mut(&member) {
             traffic.in_flight -= 1;
-            if traffic.cut.is_cancelled() && traffic.in_flight == 0 {
+            if traffic.abort.is_cancelled() && traffic.in_flight == 0 {
                 self.members.remove(&member);
             }
         }
     }
 
     /// Counts a 5xx response from a target.
-    pub(crate) fn answered_5xx(&mut self, arn: &str) {
+    pub(crate) fn record_5xx(&mut self, arn: &str) {
         self.groups.entry(arn.to_owned()).or_default().counters.target_5xx += 1;
     }
 
     /// Aborts the requests of a removed target.
-    pub(crate) fn cut(&mut self, member: Member) {
+    pub(crate) fn abort_requests(&mut self, member: MemberId) {
         if let Some(traffic) = self.members.get_mut(&member) {
-            traffic.cut.cancel();
+            traffic.abort.cancel();
             if traffic.in_flight == 0 {
                 self.members.remove(&member);
             }
         }
     }
 
-    pub(crate) fn in_flight(&self, member: Member) -> u32 {
+    pub(crate) fn in_flight(&self, member: MemberId) -> u32 {
         self.members.get(&member).map_or(0, |traffic| traffic.in_flight)
     }
 
@@ -111,7 +117,7 @@ impl Plane {
     }
 
     /// Records a sample for each group whose target counts have changed.
-    pub(crate) fn sample(&mut self, cloud: &Cloud, now: Now) {
+    pub(crate) fn sample(&mut self, cloud: &Cloud, now: Uptime) {
         for group in &cloud.groups {
             let samples = &mut self.groups.entry(group.arn.clone()).or_default().samples;
             let sample = sample(cloud, group, now);
@@ -124,7 +130,7 @@ impl Plane {
     }
 }
 
-fn sample(cloud: &Cloud, group: &Group, now: Now) -> Sample {
+fn sample(cloud: &Cloud, group: &Group, now: Uptime) -> Sample {
     let mut sample = Sample { at_ms: millis(now), ..Sample::default() };
     for target in &group.targets {
         match cloud.state(group, target, now) {

@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use localbalancer::proxy::End;
+use localbalancer::proxy::RequestOutcome;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{
@@ -11,7 +11,7 @@ use tokio::{
     },
 };
 
-use super::forward::{Picked, pick};
+use super::forward::{RoutedRequest, pick};
 use crate::shared::Shared;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -22,7 +22,9 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 pub(crate) async fn serve(shared: Arc<Shared>, listener: Arc<str>, socket: TcpListener) {
     loop {
         match socket.accept().await {
-            Ok((caller, _)) => shared.tasks.spawn(connection(shared.clone(), listener.clone(), caller)),
+            Ok((caller, _)) => {
+                shared.tasks.spawn(forward_connection(shared.clone(), listener.clone(), caller));
+            }
             Err(error) => {
                 tracing::warn!(%error, "accept a connection");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -32,12 +34,14 @@ pub(crate) async fn serve(shared: Arc<Shared>, listener: Arc<str>, socket: TcpLi
 }
 
 /// Forwards one connection. Unlike an ALB, an NLB keeps it open after its target is removed.
-async fn connection(shared: Arc<Shared>, listener: Arc<str>, caller: TcpStream) {
-    let Some(Picked { route, mut flight, .. }) = pick(&shared, &listener) else { return reset(&caller) };
+async fn forward_connection(shared: Arc<Shared>, listener: Arc<str>, caller: TcpStream) {
+    let Some(RoutedRequest { route, mut in_flight, .. }) = pick(&shared, &listener) else {
+        return reset(&caller);
+    };
     match connect(route.address).await {
-        Some(target) => flight.end(pass(caller, target).await),
+        Some(target) => in_flight.end(relay(caller, target).await),
         None => {
-            flight.end(End::Unreachable);
+            in_flight.end(RequestOutcome::Unreachable);
             reset(&caller);
         }
     }
@@ -56,7 +60,7 @@ fn reset(caller: &TcpStream) {
 }
 
 /// Copies bytes both ways until the target closes its side.
-async fn pass(caller: TcpStream, target: TcpStream) -> End {
+async fn relay(caller: TcpStream, target: TcpStream) -> RequestOutcome {
     let (mut from_caller, mut to_caller) = caller.into_split();
     let (mut from_target, mut to_target) = target.into_split();
     let upstream = async {
@@ -66,7 +70,7 @@ async fn pass(caller: TcpStream, target: TcpStream) -> End {
                 drop(to_target.shutdown().await);
                 std::future::pending().await
             }
-            CopyEnd::ReadFailed => End::CallerGone,
+            CopyEnd::ReadFailed => RequestOutcome::CallerGone,
             // The other direction reports why the target stopped reading.
             CopyEnd::WriteFailed => std::future::pending().await,
         }
@@ -74,12 +78,12 @@ async fn pass(caller: TcpStream, target: TcpStream) -> End {
     let end = tokio::select! {
         end = upstream => end,
         result = pump(&mut from_target, &mut to_caller) => match result {
-            CopyEnd::Done => End::Completed,
-            CopyEnd::ReadFailed => End::BrokenAnswer,
-            CopyEnd::WriteFailed => End::CallerGone,
+            CopyEnd::Done => RequestOutcome::Completed,
+            CopyEnd::ReadFailed => RequestOutcome::BrokenAnswer,
+            CopyEnd::WriteFailed => RequestOutcome::CallerGone,
         },
     };
-    if end == End::Completed {
+    if end == RequestOutcome::Completed {
         drop(to_caller.shutdown().await);
     } else {
         reset(to_caller.as_ref());

@@ -30,7 +30,7 @@ pub struct Fault {
 impl Fault {
     /// A fault that affects all callers of `action` until it is cleared.
     #[must_use]
-    pub fn of(action: &str, kind: FaultKind) -> Self {
+    pub fn new(action: &str, kind: FaultKind) -> Self {
         Self { action: action.to_owned(), caller: None, after: 0, calls: None, for_ms: None, kind }
     }
 
@@ -54,7 +54,7 @@ impl Fault {
 
     /// Limits the fault to one instance or access key.
     #[must_use]
-    pub fn by(self, caller: &str) -> Self {
+    pub fn for_caller(self, caller: &str) -> Self {
         Self { caller: Some(caller.to_owned()), ..self }
     }
 }
@@ -110,20 +110,20 @@ pub struct Rate {
 impl Rate {
     /// A limit that these actions share.
     #[must_use]
-    pub fn of(actions: &[&str], burst: u32, per_second: u32) -> Self {
+    pub fn new(actions: &[&str], burst: u32, per_second: u32) -> Self {
         Self { actions: actions.iter().map(|action| (*action).to_owned()).collect(), burst, per_second }
     }
 
     /// AWS's limits per account and region. Before 2026, ELB allowed a burst of 40 reads and 10 per second.
     #[must_use]
-    pub fn all_of_aws() -> Vec<Self> {
+    pub fn aws_defaults() -> Vec<Self> {
         let changes = ["elasticloadbalancing:RegisterTargets", "elasticloadbalancing:DeregisterTargets"];
         vec![
-            Self::of(&["elasticloadbalancing:Describe*"], 200, 50),
-            Self::of(&changes, 20, 4),
-            Self::of(&["elasticloadbalancing:Modify*"], 20, 3),
-            Self::of(&["ec2:Describe*"], 100, 20),
-            Self::of(&["ssm:GetParameter*"], 40, 40),
+            Self::new(&["elasticloadbalancing:Describe*"], 200, 50),
+            Self::new(&changes, 20, 4),
+            Self::new(&["elasticloadbalancing:Modify*"], 20, 3),
+            Self::new(&["ec2:Describe*"], 100, 20),
+            Self::new(&["ssm:GetParameter*"], 40, 40),
         ]
     }
 }

@@ -29,7 +29,7 @@ impl NewKey {
 
     /// Sets the account.
     #[must_use]
-    pub fn of_account(self, account: &str) -> Self {
+    pub fn in_account(self, account: &str) -> Self {
         Self { account: Some(account.to_owned()), ..self }
     }
 }

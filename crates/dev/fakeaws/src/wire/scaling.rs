@@ -17,7 +17,7 @@ pub struct ScalingOptions {
     pub hooks: Vec<TerminationHook>,
     /// The hooks that delay a new instance before it is in service.
     pub launch_hooks: Vec<LaunchHook>,
-    /// The delay before the termination hooks start. On AWS, the group drains the targets that it registered first.
+    /// The delay before the termination hooks start. On AWS, the group uses this time to drain the instance's targets.
     #[serde(rename = "before_hooks_ms", with = "millis")]
     pub before_hooks: Duration,
     /// Whether the health check type is ELB.

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use fakeaws::{Act, Fault, FaultKind, NewInstance, Settings};
+use fakeaws::{Fault, FaultKind, InstanceAction, NewInstance, Settings};
 
-use crate::fixture::{Fixture, IDENTITY, request, wait_for};
+use crate::fixture::{AUTHORIZATION, Fixture, request, wait_for};
 
 fn tagged(ip: [u8; 4], key: &str, value: &str) -> NewInstance {
     let tags = [(key.to_owned(), value.to_owned())].into();
@@ -22,7 +22,7 @@ async fn tag_and_state_filters_apply_to_all_pages() {
             prod.push(launched.id);
         }
     }
-    fixture.control.act(&prod[0], Act::Stop).await.unwrap();
+    fixture.control.act(&prod[0], InstanceAction::Stop).await.unwrap();
     let form = "Action=DescribeInstances&Filter.1.Name=tag%3Acluster&Filter.1.Value.1=pro*&Filter.2.Name=instance-state-name\
                 &Filter.2.Value.1=running&Filter.2.Value.2=pending";
     let all = fixture.ec2(form).await;
@@ -47,7 +47,7 @@ async fn tag_and_state_filters_apply_to_all_pages() {
 
 #[tokio::test]
 async fn pages_can_be_short_and_later_calls_can_fail() {
-    let fixture = Fixture::with(Settings { page_limit: 2, ..Settings::default() }).await;
+    let fixture = Fixture::with_settings(Settings { page_limit: 2, ..Settings::default() }).await;
     for number in 0..3 {
         fixture.control.launch(&tagged([10, 0, 0, number], "a", "b")).await.unwrap();
     }
@@ -56,7 +56,7 @@ async fn pages_can_be_short_and_later_calls_can_fail() {
     assert_eq!(first.texts("instanceId").len(), 2);
     let second = fixture.ec2(&format!("Action=DescribeInstances&MaxResults=1000&NextToken={next}")).await;
     assert_eq!((second.texts("instanceId").len(), second.text("nextToken")), (1, None));
-    let fault = Fault::of("ec2:DescribeInstances", FaultKind::Error).after(1).calls(1);
+    let fault = Fault::new("ec2:DescribeInstances", FaultKind::Error).after(1).calls(1);
     fixture.control.add_fault(&fault).await.unwrap();
     let form = "Action=DescribeInstances";
     assert_eq!((fixture.ec2(form).await.status, fixture.ec2(form).await.status), (200, 500));
@@ -92,20 +92,27 @@ async fn instance_changes_state_and_is_eventually_unlisted() {
         pending: Duration::ZERO,
         ..Settings::default()
     };
-    let fixture = Fixture::with(settings).await;
+    let fixture = Fixture::with_settings(settings).await;
     let id = fixture.control.launch(&tagged([10, 0, 0, 1], "a", "b")).await.unwrap().id;
     let form = format!("Action=DescribeInstances&InstanceId.1={id}");
     let state = async || fixture.ec2(&form).await.text("name").unwrap_or("gone").to_owned();
     assert_eq!(state().await, "running");
-    for (act, becomes) in [(Act::Stop, "stopped"), (Act::Start, "running"), (Act::Terminate, "terminated")] {
-        fixture.control.act(&id, act).await.unwrap();
-        assert_eq!(state().await, becomes);
+    for (action, expected) in [
+        (InstanceAction::Stop, "stopped"),
+        (InstanceAction::Start, "running"),
+        (InstanceAction::Terminate, "terminated"),
+    ] {
+        fixture.control.act(&id, action).await.unwrap();
+        assert_eq!(state().await, expected);
     }
-    assert!(fixture.control.act(&id, Act::Start).await.is_err(), "a terminated instance was started");
+    assert!(
+        fixture.control.act(&id, InstanceAction::Start).await.is_err(),
+        "a terminated instance was started"
+    );
     wait_for("the instance to leave the listing", async || state().await == "gone").await;
     assert_eq!(fixture.ec2(&form).await.error(), (400, "InvalidInstanceID.NotFound"));
     let other = fixture.control.launch(&tagged([10, 0, 0, 1], "a", "b")).await.unwrap().id;
-    fixture.control.act(&other, Act::Forget).await.unwrap();
+    fixture.control.act(&other, InstanceAction::Forget).await.unwrap();
     assert_eq!(fixture.ec2("Action=DescribeInstances").await.text("instanceId"), None);
 }
 
@@ -113,15 +120,21 @@ async fn instance_changes_state_and_is_eventually_unlisted() {
 async fn unsigned_and_wrong_region_requests_are_rejected() {
     let fixture = Fixture::new().await;
     let url = fixture.server.api_url();
-    let elsewhere = IDENTITY.replace("eu-central-1", "us-east-1");
+    let wrong_region = AUTHORIZATION.replace("eu-central-1", "us-east-1");
     for (version, action, headers, status, code) in [
         ("2016-11-15", "DescribeInstances", vec![], 401, "AuthFailure"),
         ("2015-12-01", "DescribeTargetGroups", vec![], 403, "MissingAuthenticationToken"),
-        ("2016-11-15", "DescribeInstances", vec![("authorization", elsewhere.as_str())], 403, "AuthFailure"),
+        (
+            "2016-11-15",
+            "DescribeInstances",
+            vec![("authorization", wrong_region.as_str())],
+            403,
+            "AuthFailure",
+        ),
         (
             "2015-12-01",
             "DescribeTargetGroups",
-            vec![("authorization", elsewhere.as_str())],
+            vec![("authorization", wrong_region.as_str())],
             403,
             "SignatureDoesNotMatch",
         ),
@@ -131,6 +144,6 @@ async fn unsigned_and_wrong_region_requests_are_rejected() {
         assert_eq!(raw.error(), (status, code), "{}", raw.body);
     }
     let calls = fixture.control.calls().await.unwrap();
-    let counted = calls.iter().find(|count| count.caller == "AKIDTEST").expect("missing counted call");
-    assert_eq!((counted.action.as_str(), counted.calls), ("ec2:DescribeInstances", 1));
+    let call_count = calls.iter().find(|count| count.caller == "AKIDTEST").expect("missing counted call");
+    assert_eq!((call_count.action.as_str(), call_count.calls), ("ec2:DescribeInstances", 1));
 }

@@ -28,6 +28,6 @@ async fn example_sets_up_an_instance_and_a_balancer() -> Result<(), Box<dyn std:
     assert_eq!(get(metadata, "/latest/meta-data/instance-id").await?.status, 401, "a token is required");
     assert!(group.arn.contains("targetgroup/web/"), "{}", group.arn);
 
-    control.add_fault(&Fault::of("elasticloadbalancing:*", FaultKind::Throttle).calls(3)).await?;
+    control.add_fault(&Fault::new("elasticloadbalancing:*", FaultKind::Throttle).calls(3)).await?;
     Ok(())
 }

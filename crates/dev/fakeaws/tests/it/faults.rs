@@ -21,7 +21,7 @@ async fn faults_use_service_specific_error_codes() {
         (FaultKind::Expired, (403, "ExpiredToken"), (400, "RequestExpired")),
         (FaultKind::Denied, (403, "AccessDenied"), (403, "UnauthorizedOperation")),
     ] {
-        fixture.control.add_fault(&Fault::of("*", kind).calls(2)).await.unwrap();
+        fixture.control.add_fault(&Fault::new("*", kind).calls(2)).await.unwrap();
         assert_eq!(fixture.elb(elb).await.error(), elb_error);
         let raw = fixture.ec2(ec2).await;
         assert_eq!(raw.error(), ec2_error);
@@ -30,23 +30,23 @@ async fn faults_use_service_specific_error_codes() {
     }
     assert_eq!(fixture.control.faults().await.unwrap(), []);
     let calls = fixture.control.calls().await.unwrap();
-    let counted = calls.iter().find(|count| count.action == "ec2:DescribeInstances").unwrap();
-    assert_eq!((counted.calls, counted.faulted), (12, 6));
+    let call_count = calls.iter().find(|count| count.action == "ec2:DescribeInstances").unwrap();
+    assert_eq!((call_count.calls, call_count.faulted), (12, 6));
 }
 
 #[tokio::test]
 async fn excess_calls_are_throttled_and_counted() {
     let fixture = Fixture::new().await;
-    let rate = Rate::of(&["elasticloadbalancing:Describe*"], 2, 0);
+    let rate = Rate::new(&["elasticloadbalancing:Describe*"], 2, 0);
     fixture.control.set_rates(&[rate]).await.unwrap();
     let form = "Action=DescribeTargetGroups";
     assert_eq!((fixture.elb(form).await.status, fixture.elb(form).await.status), (200, 200));
     assert_eq!(fixture.elb(form).await.error(), (400, "Throttling"));
     assert_eq!(fixture.ec2("Action=DescribeInstances").await.status, 200);
     let calls = fixture.control.calls().await.unwrap();
-    let counted =
+    let call_count =
         calls.iter().find(|count| count.action == "elasticloadbalancing:DescribeTargetGroups").unwrap();
-    assert_eq!((counted.calls, counted.faulted, counted.throttled), (3, 0, 1));
+    assert_eq!((call_count.calls, call_count.faulted, call_count.throttled), (3, 0, 1));
     fixture.control.set_rates(&[]).await.unwrap();
     assert_eq!(fixture.elb(form).await.status, 200);
 }
@@ -75,7 +75,7 @@ async fn write_applies_unless_the_request_is_dropped() {
     {
         fixture
             .control
-            .add_fault(&Fault::of("elasticloadbalancing:RegisterTargets", kind).calls(1))
+            .add_fault(&Fault::new("elasticloadbalancing:RegisterTargets", kind).calls(1))
             .await
             .unwrap();
         let form = format!(
@@ -95,16 +95,21 @@ async fn slow_fault_delays_and_stale_fault_reads_old_state() {
     let fixture = Fixture::new().await;
     let group = fixture.control.put_group("web", &GroupOptions::default()).await.unwrap();
     let id = fixture.control.launch(&NewInstance::default()).await.unwrap().id;
-    fixture.control.add_fault(&Fault::of(HEALTH, FaultKind::Slow { ms: 100 }).calls(1)).await.unwrap();
+    fixture.control.add_fault(&Fault::new(HEALTH, FaultKind::Slow { ms: 100 }).calls(1)).await.unwrap();
     let began = Instant::now();
     assert_eq!(fixture.health(&group, &id, 80).await.1, "Target.NotRegistered");
     assert!(began.elapsed() >= Duration::from_millis(100));
 
-    fixture.change("RegisterTargets", &group, &id, Some(80)).await;
-    let stale = Fault::of(HEALTH, FaultKind::Stale { ms: 60_000 });
+    fixture.change_target("RegisterTargets", &group, &id, Some(80)).await;
+    let stale = Fault::new(HEALTH, FaultKind::Stale { ms: 60_000 });
     fixture.control.add_fault(&stale).await.unwrap();
-    let gone = fixture.elb(&format!("Action=DescribeTargetHealth&TargetGroupArn={}", group.arn)).await;
-    assert_eq!(gone.error(), (400, "TargetGroupNotFound"), "a minute ago there was no group: {}", gone.body);
+    let response = fixture.elb(&format!("Action=DescribeTargetHealth&TargetGroupArn={}", group.arn)).await;
+    assert_eq!(
+        response.error(),
+        (400, "TargetGroupNotFound"),
+        "a minute ago there was no group: {}",
+        response.body
+    );
     fixture.control.clear_faults().await.unwrap();
     assert_eq!(fixture.health(&group, &id, 80).await.1, "Target.NotInUse");
 }
@@ -125,8 +130,8 @@ async fn role_credentials_follow_mode_and_permissions() {
     fixture.control.set_credentials(Credentials::Missing).await.unwrap();
     assert_eq!(key().await, None);
     fixture.control.set_credentials(Credentials::Valid).await.unwrap();
-    let own = key().await.expect("missing valid credentials");
-    assert_eq!(fixture.identity(&own).await.status, 200);
+    let role_key = key().await.expect("missing valid credentials");
+    assert_eq!(fixture.identity(&role_key).await.status, 200);
     fixture.control.allow(Some(&["ec2:Describe*"])).await.unwrap();
     let signed = |key: &str| {
         format!("AWS4-HMAC-SHA256 Credential={key}/20260101/eu-central-1/any/aws4_request, Signature=0")
@@ -137,18 +142,19 @@ async fn role_credentials_follow_mode_and_permissions() {
     };
     let instances = "Version=2016-11-15&Action=DescribeInstances";
     let groups = "Version=2015-12-01&Action=DescribeTargetGroups";
-    assert_eq!(call_as(&own.id, instances).await.status, 200);
-    let denied = call_as(&own.id, groups).await;
+    assert_eq!(call_as(&role_key.id, instances).await.status, 200);
+    let denied = call_as(&role_key.id, groups).await;
     assert_eq!(denied.error(), (403, "AccessDenied"));
     assert!(denied.body.contains("perform: elasticloadbalancing:DescribeTargetGroups"), "{}", denied.body);
     assert_eq!(call_as("AKIDOTHER", groups).await.status, 200);
-    assert_eq!(fixture.identity(&own).await.status, 200, "STS needs no permission");
+    assert_eq!(fixture.identity(&role_key).await.status, 200, "STS needs no permission");
     fixture.control.allow(None).await.unwrap();
-    assert_eq!(call_as(&own.id, groups).await.status, 200);
+    assert_eq!(call_as(&role_key.id, groups).await.status, 200);
 
-    let deny_instance = Fault::of("sts:*", FaultKind::Denied).by(&id).lasting(Duration::from_secs(600));
+    let deny_instance =
+        Fault::new("sts:*", FaultKind::Denied).for_caller(&id).lasting(Duration::from_secs(600));
     fixture.control.add_fault(&deny_instance).await.unwrap();
-    assert_eq!(fixture.identity(&own).await.error(), (403, "AccessDenied"));
+    assert_eq!(fixture.identity(&role_key).await.error(), (403, "AccessDenied"));
     let other = fixture.control.make_key(&NewKey::user("other")).await.unwrap();
     assert_eq!(fixture.identity(&other).await.status, 200);
 }

@@ -57,15 +57,15 @@ impl RawResponse {
     }
 }
 
-pub(crate) const IDENTITY: &str = "AWS4-HMAC-SHA256 Credential=AKIDTEST/20260101/eu-central-1/any/aws4_request, SignedHeaders=host, Signature=0";
+pub(crate) const AUTHORIZATION: &str = "AWS4-HMAC-SHA256 Credential=AKIDTEST/20260101/eu-central-1/any/aws4_request, SignedHeaders=host, Signature=0";
 
 impl Fixture {
     pub(crate) async fn new() -> Self {
-        Self::with(Settings { pending: Duration::ZERO, ..Settings::default() }).await
+        Self::with_settings(Settings { pending: Duration::ZERO, ..Settings::default() }).await
     }
 
     /// Disables rate limits, because the tests poll faster than AWS allows.
-    pub(crate) async fn with(settings: Settings) -> Self {
+    pub(crate) async fn with_settings(settings: Settings) -> Self {
         let settings = Settings { rates: vec![], ..settings };
         let server =
             Server::start(Options { settings, ..Options::default() }).await.expect("start the server");
@@ -74,14 +74,14 @@ impl Fixture {
     }
 
     /// Launches an instance with this address.
-    pub(crate) async fn instance(&self, address: SocketAddr) -> InstanceView {
+    pub(crate) async fn launch_instance(&self, address: SocketAddr) -> InstanceView {
         let std::net::IpAddr::V4(ip) = address.ip() else { panic!("{address} is not IPv4") };
         let new = NewInstance { private_ipv4: Some(ip), ..NewInstance::default() };
         self.control.launch(&new).await.expect("launch an instance")
     }
 
     /// Creates a group behind a new load balancer.
-    pub(crate) async fn group(&self, name: &str, options: GroupOptions) -> (GroupView, ListenerView) {
+    pub(crate) async fn create_group(&self, name: &str, options: GroupOptions) -> (GroupView, ListenerView) {
         let group = self.control.put_group(name, &options).await.expect("create a group");
         let balancer = NewBalancer { name: format!("lb-{name}"), ..NewBalancer::default() };
         self.control.make_balancer(&balancer).await.expect("create a load balancer");
@@ -100,7 +100,7 @@ impl Fixture {
 
     pub(crate) async fn query(&self, form: &str) -> Result<RawResponse, String> {
         let url = self.server.api_url();
-        request(&url, "POST", "/", &[("authorization", IDENTITY)], form.to_owned()).await
+        request(&url, "POST", "/", &[("authorization", AUTHORIZATION)], form.to_owned()).await
     }
 
     /// The credentials of an instance with the role `host`, if its metadata have any.
@@ -162,7 +162,7 @@ impl Fixture {
     }
 
     /// Registers or deregisters a target.
-    pub(crate) async fn change(
+    pub(crate) async fn change_target(
         &self,
         action: &str,
         group: &GroupView,
@@ -192,7 +192,7 @@ pub(crate) async fn request(
 }
 
 async fn exchange(authority: &str, request: Request<Bytes>) -> Result<RawResponse, String> {
-    let what = format!("{} {}", request.method(), request.uri());
+    let description = format!("{} {}", request.method(), request.uri());
     let exchange = async {
         let answer = send(authority, request.map(Full::new)).await.map_err(|error| format!("{error:?}"))?;
         let (head, body) = answer.response.into_parts();
@@ -200,7 +200,7 @@ async fn exchange(authority: &str, request: Request<Bytes>) -> Result<RawRespons
         let body = String::from_utf8_lossy(&body).into_owned();
         Ok(RawResponse { status: head.status.as_u16(), headers: head.headers, body })
     };
-    tokio::time::timeout(DEADLINE, exchange).await.map_err(|_| format!("no answer to {what}"))?
+    tokio::time::timeout(DEADLINE, exchange).await.map_err(|_| format!("no answer to {description}"))?
 }
 
 pub(crate) async fn get(address: SocketAddr, path: &str) -> Result<RawResponse, String> {
@@ -208,10 +208,10 @@ pub(crate) async fn get(address: SocketAddr, path: &str) -> Result<RawResponse, 
 }
 
 /// Polls until `condition` holds.
-pub(crate) async fn wait_for<F: Future<Output = bool>>(what: &str, mut condition: impl FnMut() -> F) {
+pub(crate) async fn wait_for<F: Future<Output = bool>>(description: &str, mut condition: impl FnMut() -> F) {
     let began = Instant::now();
     while !condition().await {
-        assert!(began.elapsed() < DEADLINE, "deadline has elapsed: waited {DEADLINE:?} for {what}");
+        assert!(began.elapsed() < DEADLINE, "deadline has elapsed: waited {DEADLINE:?} for {description}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }

@@ -76,7 +76,7 @@ async fn instance_identity_is_returned_as_xml_or_json() {
     assert_eq!(response["GetCallerIdentityResult"], expected);
     assert!(response["ResponseMetadata"]["RequestId"].is_string(), "{}", json.body);
 
-    fixture.control.add_fault(&Fault::of("sts:*", FaultKind::Throttle)).await.unwrap();
+    fixture.control.add_fault(&Fault::new("sts:*", FaultKind::Throttle)).await.unwrap();
     let json = fixture.send(signed(&fixture, &key, &[("accept", "application/json")])).await;
     let body: serde_json::Value = serde_json::from_str(&json.body).unwrap();
     let expected = serde_json::json!({ "Code": "Throttling", "Message": "Rate exceeded", "Type": "Sender" });
@@ -93,7 +93,7 @@ async fn role_id_changes_only_when_recreated() {
     };
     let before = role(&one).await;
     assert_eq!(role(&two).await, before);
-    fixture.control.remake_role("host").await.unwrap();
+    fixture.control.recreate_role("host").await.unwrap();
     assert_eq!(fixture.identity(&one).await.error(), INVALID, "a session of a deleted role");
     let after = role(&fixture.credentials(&first).await.unwrap()).await;
     assert_ne!(after, before);
@@ -108,22 +108,22 @@ async fn role_id_changes_only_when_recreated() {
 async fn signature_protects_only_the_signed_parts() {
     let fixture = Fixture::new().await;
     let (_, key) = launch(&fixture).await;
-    let ours = [("x-cluster", "prod")];
-    let good = signed(&fixture, &key, &ours);
+    let headers = [("x-cluster", "prod")];
+    let good = signed(&fixture, &key, &headers);
     for _ in 0..2 {
         assert_eq!(fixture.send(good.clone()).await.status, 200, "the request should be replayable");
     }
     assert_eq!(fixture.send(with_header(good.clone(), "x-cluster", "staging")).await.error(), MISMATCH);
     assert_eq!(fixture.send(with_header(good.clone(), "host", "another")).await.error(), MISMATCH);
-    let mut without = good.clone();
-    without.headers_mut().remove("x-cluster");
-    assert_eq!(fixture.send(without).await.error(), MISMATCH);
-    let longer = good.clone().map(|body| [&body[..], b"&More=1"].concat().into());
-    assert_eq!(fixture.send(longer).await.error(), MISMATCH);
+    let mut missing_header = good.clone();
+    missing_header.headers_mut().remove("x-cluster");
+    assert_eq!(fixture.send(missing_header).await.error(), MISMATCH);
+    let changed_body = good.clone().map(|body| [&body[..], b"&More=1"].concat().into());
+    assert_eq!(fixture.send(changed_body).await.error(), MISMATCH);
     let (head, body) = good.into_parts();
-    let mut elsewhere = Request::from_parts(head, body);
-    *elsewhere.uri_mut() = "/?More=1".parse().unwrap();
-    assert_eq!(fixture.send(elsewhere).await.error(), MISMATCH);
+    let mut changed_query = Request::from_parts(head, body);
+    *changed_query.uri_mut() = "/?More=1".parse().unwrap();
+    assert_eq!(fixture.send(changed_query).await.error(), MISMATCH);
     // Unsigned headers are accepted, so a verifier must check that the ones it relies on are signed.
     let unsigned = with_header(signed(&fixture, &key, &[]), "x-cluster", "prod");
     assert_eq!(fixture.send(unsigned).await.status, 200);
@@ -165,10 +165,11 @@ async fn key_requires_its_own_secret_and_token() {
     let form = "Action=GetCallerIdentity&Version=2011-06-15".to_owned();
     let unsigned = request(&fixture.server.api_url(), "POST", "/", &[], form).await.unwrap();
     assert_eq!(unsigned.error(), (403, "MissingAuthenticationToken"));
-    let partly =
+    let incomplete =
         [("authorization", format!("AWS4-HMAC-SHA256 Credential={}/1/{REGION}/sts/aws4_request", user.id))];
-    let partly = fixture.identity_request(&partly.each_ref().map(|(name, value)| (*name, value.as_str())));
-    assert_eq!(fixture.send(partly).await.error(), (400, "IncompleteSignature"));
+    let incomplete =
+        fixture.identity_request(&incomplete.each_ref().map(|(name, value)| (*name, value.as_str())));
+    assert_eq!(fixture.send(incomplete).await.error(), (400, "IncompleteSignature"));
 }
 
 #[tokio::test]
@@ -176,7 +177,7 @@ async fn signature_allows_15_minutes_of_clock_skew() {
     let fixture = Fixture::new().await;
     let (_, key) = launch(&fixture).await;
     let minute = Duration::from_secs(60);
-    let at = async |time| {
+    let send_signed_at = async |time| {
         let mut request = fixture.identity_request(&[]);
         key.sign(&mut request, REGION, "sts", time).unwrap();
         let date = request.headers()["x-amz-date"].to_str().unwrap().to_owned();
@@ -184,19 +185,19 @@ async fn signature_allows_15_minutes_of_clock_skew() {
     };
     let now = SystemTime::now();
     for good in [now - 14 * minute, now, now + 14 * minute] {
-        assert_eq!(at(good).await.0.status, 200);
+        assert_eq!(send_signed_at(good).await.0.status, 200);
     }
-    for (time, begins, ends) in [
+    for (time, prefix, suffix) in [
         (now - 16 * minute, "Signature expired: DATE is now earlier than ", " - 15 min.)"),
         (now + 16 * minute, "Signature not yet current: DATE is still later than ", " + 15 min.)"),
     ] {
-        let (raw, date) = at(time).await;
+        let (raw, date) = send_signed_at(time).await;
         let text = raw.text("Message").unwrap_or_default();
         assert_eq!(raw.error(), MISMATCH);
-        assert!(text.starts_with(&begins.replace("DATE", &date)) && text.ends_with(ends), "{text}");
+        assert!(text.starts_with(&prefix.replace("DATE", &date)) && text.ends_with(suffix), "{text}");
     }
-    let odd = with_header(signed(&fixture, &key, &[]), "x-amz-date", "yesterday");
-    assert_eq!(fixture.send(odd).await.error(), (400, "IncompleteSignature"));
+    let bad_date = with_header(signed(&fixture, &key, &[]), "x-amz-date", "yesterday");
+    assert_eq!(fixture.send(bad_date).await.error(), (400, "IncompleteSignature"));
 }
 
 #[tokio::test]
@@ -210,10 +211,10 @@ async fn wrong_region_or_service_is_rejected() {
         assert_eq!(raw.error(), MISMATCH);
         assert!(raw.body.contains(expected), "{}", raw.body);
         // Rewriting the scope invalidates the signature.
-        let hidden = signed_for(&fixture, &key, &[], region, service);
+        let misscoped = signed_for(&fixture, &key, &[], region, service);
         let text =
-            authorization(&hidden).replace(&format!("/{region}/{service}/"), &format!("/{REGION}/sts/"));
-        let raw = fixture.send(with_header(hidden, "authorization", &text)).await;
+            authorization(&misscoped).replace(&format!("/{region}/{service}/"), &format!("/{REGION}/sts/"));
+        let raw = fixture.send(with_header(misscoped, "authorization", &text)).await;
         assert_eq!(raw.error(), MISMATCH);
         assert!(raw.body.contains("The request signature we calculated"), "{}", raw.body);
     }
@@ -222,27 +223,31 @@ async fn wrong_region_or_service_is_rejected() {
 #[tokio::test]
 async fn session_names_are_arbitrary_and_role_ids_per_account() {
     let fixture = Fixture::new().await;
-    let (id, own) = launch(&fixture).await;
-    let own = fixture.identity(&own).await;
-    let same = fixture.control.make_key(&NewKey::session("host", &id)).await.unwrap();
-    assert_eq!(identity(&fixture.identity(&same).await), identity(&own), "STS cannot tell them apart");
-    let chosen = fixture.control.make_key(&NewKey::session("host", "botocore-session-1")).await.unwrap();
-    let chosen = fixture.identity(&chosen).await;
-    assert_eq!(identity(&chosen).0, "arn:aws:sts::123456789012:assumed-role/host/botocore-session-1");
+    let (id, instance) = launch(&fixture).await;
+    let instance = fixture.identity(&instance).await;
+    let same_name = fixture.control.make_key(&NewKey::session("host", &id)).await.unwrap();
+    assert_eq!(
+        identity(&fixture.identity(&same_name).await),
+        identity(&instance),
+        "STS cannot tell them apart"
+    );
+    let custom = fixture.control.make_key(&NewKey::session("host", "botocore-session-1")).await.unwrap();
+    let custom = fixture.identity(&custom).await;
+    assert_eq!(identity(&custom).0, "arn:aws:sts::123456789012:assumed-role/host/botocore-session-1");
 
-    let new = NewKey::session("host", &id).of_account("210987654321");
+    let new = NewKey::session("host", &id).in_account("210987654321");
     let foreign = fixture.control.make_key(&new).await.unwrap();
     let raw = fixture.identity(&foreign).await;
     let (arn, user) = identity(&raw);
     assert_eq!(arn, format!("arn:aws:sts::210987654321:assumed-role/host/{id}"));
     assert_eq!(raw.text("Account"), Some("210987654321"));
-    assert_ne!(user, identity(&own).1, "the role id should change");
+    assert_ne!(user, identity(&instance).1, "role ids should differ between accounts");
     let scope = format!("AWS4-HMAC-SHA256 Credential={}/20260101/{REGION}/ec2/aws4_request", foreign.id);
     let form = "Version=2016-11-15&Action=DescribeInstances".to_owned();
     let url = fixture.server.api_url();
     let raw = request(&url, "POST", "/", &[("authorization", &scope)], form).await.unwrap();
     assert_eq!(raw.error(), (403, "UnauthorizedOperation"), "another account should see no resources");
 
-    let refused = fixture.control.make_key(&NewKey::session("ops/host", &id)).await.unwrap_err();
-    assert!(format!("{refused:?}").contains("ValidationError"), "{refused:?}");
+    let error = fixture.control.make_key(&NewKey::session("ops/host", &id)).await.unwrap_err();
+    assert!(format!("{error:?}").contains("ValidationError"), "{error:?}");
 }

@@ -18,15 +18,15 @@ async fn get(url: &str, token: &str, path: &str) -> RawResponse {
     request(url, "GET", path, &[(TOKEN, token)], String::new()).await.unwrap()
 }
 
-async fn launch(fixture: &Fixture, last: u8) -> InstanceView {
+async fn launch(fixture: &Fixture, last_octet: u8) -> InstanceView {
     let new = NewInstance {
-        private_ipv4: Some([127, 0, 0, last].into()),
-        public_ipv4: Some([203, 0, 113, last].into()),
-        ipv6: Some("2001:db8::1".parse().unwrap()).filter(|_| last == 1),
-        tags: [("Name of it".to_owned(), format!("host {last}"))].into(),
-        tags_in_metadata: last == 1,
+        private_ipv4: Some([127, 0, 0, last_octet].into()),
+        public_ipv4: Some([203, 0, 113, last_octet].into()),
+        ipv6: Some("2001:db8::1".parse().unwrap()).filter(|_| last_octet == 1),
+        tags: [("Name of it".to_owned(), format!("host {last_octet}"))].into(),
+        tags_in_metadata: last_octet == 1,
         role: Some("host".to_owned()),
-        user_data: (last == 1).then(|| b"\x1f\x8b is gzip's".to_vec()),
+        user_data: (last_octet == 1).then(|| b"\x1f\x8b is gzip's".to_vec()),
         ..NewInstance::default()
     };
     fixture.control.launch(&new).await.unwrap()
@@ -61,11 +61,12 @@ async fn caller_is_identified_by_listener_path_or_address() {
     let one = launch(&fixture, 1).await;
     let two = launch(&fixture, 2).await;
     let shared = fixture.server.metadata_url();
-    let own = fixture.control.open_metadata(&two.id, ([127, 0, 0, 1], 0).into()).await.unwrap().to_string();
+    let dedicated =
+        fixture.control.open_metadata(&two.id, ([127, 0, 0, 1], 0).into()).await.unwrap().to_string();
     let path = "/latest/meta-data/instance-id";
-    // Calls from here come from 127.0.0.1, which is the address of the first.
+    // The test's requests come from 127.0.0.1, which is the first instance's address.
     assert_eq!(get(&shared, &token(&shared, "").await, path).await.body, one.id);
-    assert_eq!(get(&own, &token(&own, "").await, path).await.body, two.id);
+    assert_eq!(get(&dedicated, &token(&dedicated, "").await, path).await.body, two.id);
     let prefix = format!("/{}", two.id);
     assert_eq!(get(&shared, &token(&shared, &prefix).await, &format!("{prefix}{path}")).await.body, two.id);
 }
@@ -151,6 +152,6 @@ async fn user_data_is_served_in_every_api_version() {
     assert_eq!(request(&url, "GET", &path, &[], String::new()).await.unwrap().status, 200);
     assert_eq!(get(&url, "x", &path).await.status, 401, "an invalid token is still rejected");
     let long = NewInstance { user_data: Some(vec![b'#'; 16_385]), ..NewInstance::default() };
-    let refused = format!("{:?}", fixture.control.launch(&long).await.unwrap_err());
-    assert!(refused.contains("16384 bytes"), "{refused}");
+    let error = format!("{:?}", fixture.control.launch(&long).await.unwrap_err());
+    assert!(error.contains("16384 bytes"), "{error}");
 }

@@ -25,7 +25,7 @@ async fn conditional_get_detects_changes_by_etag() {
     assert_eq!(get("/channel/prod/web", &[("if-none-match", &first)]).await.body, "/nix/store/two");
     let head = request(&url, "HEAD", "/channel/prod/web", &[], String::new()).await.unwrap();
     assert_eq!((head.status, head.headers["etag"].to_str().unwrap()), (200, second.as_str()));
-    fixture.control.add_fault(&Fault::of("s3:GetObject", FaultKind::Denied).calls(1)).await.unwrap();
+    fixture.control.add_fault(&Fault::new("s3:GetObject", FaultKind::Denied).calls(1)).await.unwrap();
     assert_eq!(get("/channel/prod/web", &[]).await.error(), (403, "AccessDenied"));
     fixture.control.remove_object("channel", "prod/web").await.unwrap();
     assert_eq!(get("/channel/prod/web", &[]).await.error(), (404, "NoSuchKey"));

@@ -3,7 +3,7 @@
 use std::{sync::atomic::Ordering, time::Duration};
 
 use bytes::Bytes;
-use fakeaws::{BalancerKind, CheckBy, GroupOptions, GroupView, NewBalancer, NewListener};
+use fakeaws::{BalancerKind, CheckProtocol, GroupOptions, GroupView, NewBalancer, NewListener};
 use http_body_util::{BodyExt, Empty};
 use hyper::Request;
 use hyper_util::rt::TokioIo;
@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 
 use crate::fixture::{Fixture, Service, get, request, wait_for};
 
-fn quick() -> GroupOptions {
+fn fast_options() -> GroupOptions {
     GroupOptions {
         health_interval: Duration::from_millis(20),
         deregistration_delay: Duration::from_millis(300),
@@ -20,11 +20,11 @@ fn quick() -> GroupOptions {
 }
 
 /// A service that is registered and healthy.
-async fn target(fixture: &Fixture, group: &GroupView, ip: [u8; 4]) -> (Service, String) {
+async fn start_target(fixture: &Fixture, group: &GroupView, ip: [u8; 4]) -> (Service, String) {
     let service = Service::start(ip).await;
-    let id = fixture.instance(service.address).await.id;
+    let id = fixture.launch_instance(service.address).await.id;
     let port = service.address.port();
-    fixture.change("RegisterTargets", group, &id, Some(port)).await;
+    fixture.change_target("RegisterTargets", group, &id, Some(port)).await;
     fixture.wait_for_state(group, &id, port, "healthy").await;
     (service, id)
 }
@@ -32,18 +32,18 @@ async fn target(fixture: &Fixture, group: &GroupView, ip: [u8; 4]) -> (Service, 
 #[tokio::test]
 async fn round_robin_uses_healthy_targets_and_counts_requests() {
     let fixture = Fixture::new().await;
-    let (group, front) = fixture.group("web", quick()).await;
-    assert_eq!(get(front.address, "/").await.unwrap().status, 503);
-    let (one, _) = target(&fixture, &group, [127, 0, 0, 2]).await;
-    let (two, id) = target(&fixture, &group, [127, 0, 0, 3]).await;
+    let (group, frontend) = fixture.create_group("web", fast_options()).await;
+    assert_eq!(get(frontend.address, "/").await.unwrap().status, 503);
+    let (one, _) = start_target(&fixture, &group, [127, 0, 0, 2]).await;
+    let (two, id) = start_target(&fixture, &group, [127, 0, 0, 3]).await;
     for _ in 0..10 {
-        assert_eq!(get(front.address, "/").await.unwrap().status, 200);
+        assert_eq!(get(frontend.address, "/").await.unwrap().status, 200);
     }
     assert_eq!((one.requests.load(Ordering::SeqCst), two.requests.load(Ordering::SeqCst)), (5, 5));
     let upload =
-        request(&front.address.to_string(), "POST", "/upload", &[], "x".repeat(300_000)).await.unwrap();
+        request(&frontend.address.to_string(), "POST", "/upload", &[], "x".repeat(300_000)).await.unwrap();
     assert_eq!(upload.body, "300000");
-    assert_eq!(get(front.address, "/error").await.unwrap().status, 500);
+    assert_eq!(get(frontend.address, "/error").await.unwrap().status, 500);
     let counters = fixture.control.counters("web").await.unwrap();
     assert_eq!(
         (counters.requests, counters.completed, counters.no_target, counters.target_5xx),
@@ -57,7 +57,7 @@ async fn round_robin_uses_healthy_targets_and_counts_requests() {
     two.kill();
     let mut failed = 0;
     while fixture.health(&group, &id, port).await.0 == "healthy" {
-        failed += u64::from(get(front.address, "/").await.unwrap().status == 502);
+        failed += u64::from(get(frontend.address, "/").await.unwrap().status == 502);
     }
     let counters = fixture.control.counters("web").await.unwrap();
     assert_eq!(counters.unreachable + counters.no_answer, failed);
@@ -67,21 +67,21 @@ async fn round_robin_uses_healthy_targets_and_counts_requests() {
 #[tokio::test]
 async fn in_flight_requests_are_aborted_only_after_the_drain() {
     let fixture = Fixture::new().await;
-    let slow = GroupOptions { deregistration_delay: Duration::from_secs(1), ..quick() };
-    let (group, front) = fixture.group("web", slow).await;
-    let (service, id) = target(&fixture, &group, [127, 0, 0, 2]).await;
+    let slow = GroupOptions { deregistration_delay: Duration::from_secs(1), ..fast_options() };
+    let (group, frontend) = fixture.create_group("web", slow).await;
+    let (service, id) = start_target(&fixture, &group, [127, 0, 0, 2]).await;
     for (delay_ms, succeeds) in [(150, true), (60_000, false)] {
         service.slow_ms.store(delay_ms, Ordering::SeqCst);
-        fixture.change("RegisterTargets", &group, &id, Some(service.address.port())).await;
+        fixture.change_target("RegisterTargets", &group, &id, Some(service.address.port())).await;
         fixture.wait_for_state(&group, &id, service.address.port(), "healthy").await;
         fixture.control.reset("web").await.unwrap();
-        let slow = tokio::spawn(get(front.address, "/slow"));
+        let slow = tokio::spawn(get(frontend.address, "/slow"));
         wait_for("the request to be in flight", async || {
             fixture.control.targets("web").await.unwrap().iter().any(|target| target.in_flight == 1)
         })
         .await;
-        fixture.change("DeregisterTargets", &group, &id, Some(service.address.port())).await;
-        assert_eq!(get(front.address, "/").await.unwrap().status, 503, "a draining target got a request");
+        fixture.change_target("DeregisterTargets", &group, &id, Some(service.address.port())).await;
+        assert_eq!(get(frontend.address, "/").await.unwrap().status, 503, "a draining target got a request");
         let response = slow.await.unwrap();
         assert_eq!(response.as_ref().is_ok_and(|raw| raw.status == 200), succeeds, "{response:?}");
         let counters = fixture.control.counters("web").await.unwrap();
@@ -95,14 +95,14 @@ async fn in_flight_requests_are_aborted_only_after_the_drain() {
 #[tokio::test]
 async fn idle_target_times_out_with_504() {
     let fixture = Fixture::new().await;
-    let group = fixture.control.put_group("web", &quick()).await.unwrap();
+    let group = fixture.control.put_group("web", &fast_options()).await.unwrap();
     let balancer = NewBalancer { name: "b".to_owned(), idle_timeout_ms: Some(100), ..NewBalancer::default() };
     fixture.control.make_balancer(&balancer).await.unwrap();
     let listener = NewListener { address: ([127, 0, 0, 1], 0).into(), group: "web".to_owned() };
-    let front = fixture.control.listen("b", &listener).await.unwrap();
-    let (service, _) = target(&fixture, &group, [127, 0, 0, 2]).await;
+    let frontend = fixture.control.listen("b", &listener).await.unwrap();
+    let (service, _) = start_target(&fixture, &group, [127, 0, 0, 2]).await;
     service.slow_ms.store(60_000, Ordering::SeqCst);
-    assert_eq!(get(front.address, "/slow").await.unwrap().status, 504);
+    assert_eq!(get(frontend.address, "/slow").await.unwrap().status, 504);
     let counters = fixture.control.counters("web").await.unwrap();
     assert_eq!((counters.requests, counters.timed_out, counters.failed()), (1, 1, 1));
     assert_eq!(fixture.control.targets("web").await.unwrap()[0].in_flight, 0);
@@ -111,9 +111,9 @@ async fn idle_target_times_out_with_504() {
 #[tokio::test]
 async fn client_connection_is_kept_alive() {
     let fixture = Fixture::new().await;
-    let (group, front) = fixture.group("web", quick()).await;
-    let (_service, _) = target(&fixture, &group, [127, 0, 0, 2]).await;
-    let stream = TcpStream::connect(front.address).await.unwrap();
+    let (group, frontend) = fixture.create_group("web", fast_options()).await;
+    let (_service, _) = start_target(&fixture, &group, [127, 0, 0, 2]).await;
+    let stream = TcpStream::connect(frontend.address).await.unwrap();
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake::<_, Empty<Bytes>>(TokioIo::new(stream)).await.unwrap();
     let connection = tokio::spawn(connection);
@@ -130,18 +130,18 @@ async fn client_connection_is_kept_alive() {
 #[tokio::test]
 async fn nlb_connections_outlive_the_deregistration_delay() {
     let fixture = Fixture::new().await;
-    let options = GroupOptions { check_by: CheckBy::Tcp, ..quick() };
+    let options = GroupOptions { check_by: CheckProtocol::Tcp, ..fast_options() };
     let group = fixture.control.put_group("web", &options).await.unwrap();
     let balancer =
         NewBalancer { name: "n".to_owned(), kind: BalancerKind::Network, ..NewBalancer::default() };
     assert!(fixture.control.make_balancer(&balancer).await.unwrap().arn.contains(":loadbalancer/net/n/"));
     let listener = NewListener { address: ([127, 0, 0, 1], 0).into(), group: "web".to_owned() };
-    let front = fixture.control.listen("n", &listener).await.unwrap();
-    assert!(get(front.address, "/").await.is_err(), "no target is registered");
-    let (service, id) = target(&fixture, &group, [127, 0, 0, 2]).await;
+    let frontend = fixture.control.listen("n", &listener).await.unwrap();
+    assert!(get(frontend.address, "/").await.is_err(), "no target is registered");
+    let (service, id) = start_target(&fixture, &group, [127, 0, 0, 2]).await;
     fixture.control.reset("web").await.unwrap();
 
-    let stream = TcpStream::connect(front.address).await.unwrap();
+    let stream = TcpStream::connect(frontend.address).await.unwrap();
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake::<_, Empty<Bytes>>(TokioIo::new(stream)).await.unwrap();
     let connection = tokio::spawn(connection);
@@ -152,7 +152,7 @@ async fn nlb_connections_outlive_the_deregistration_delay() {
         response.into_body().collect().await.unwrap();
     };
     assert_responds().await;
-    fixture.change("DeregisterTargets", &group, &id, Some(service.address.port())).await;
+    fixture.change_target("DeregisterTargets", &group, &id, Some(service.address.port())).await;
     fixture.wait_for_state(&group, &id, service.address.port(), "unused").await;
     assert_responds().await;
     assert_eq!(
@@ -173,33 +173,33 @@ async fn nlb_connections_outlive_the_deregistration_delay() {
 #[tokio::test]
 async fn group_without_healthy_targets_fails_open() {
     let fixture = Fixture::new().await;
-    let (group, front) = fixture.group("web", quick()).await;
-    let (service, id) = target(&fixture, &group, [127, 0, 0, 2]).await;
+    let (group, frontend) = fixture.create_group("web", fast_options()).await;
+    let (service, id) = start_target(&fixture, &group, [127, 0, 0, 2]).await;
     service.health.store(500, Ordering::SeqCst);
     fixture.wait_for_state(&group, &id, service.address.port(), "unhealthy").await;
-    assert_eq!(get(front.address, "/").await.unwrap().status, 200);
+    assert_eq!(get(frontend.address, "/").await.unwrap().status, 200);
     assert_eq!(fixture.control.counters("web").await.unwrap().failed_open, 1);
 }
 
 #[tokio::test]
 async fn routing_changes_after_the_propagation_delay() {
     let fixture = Fixture::new().await;
-    let slow = GroupOptions { propagation: Duration::from_secs(600), ..quick() };
-    let (group, front) = fixture.group("web", quick()).await;
-    let (service, id) = target(&fixture, &group, [127, 0, 0, 2]).await;
-    fixture.change("DeregisterTargets", &group, &id, Some(service.address.port())).await;
-    assert_eq!(get(front.address, "/").await.unwrap().status, 503);
+    let slow = GroupOptions { propagation: Duration::from_secs(600), ..fast_options() };
+    let (group, frontend) = fixture.create_group("web", fast_options()).await;
+    let (service, id) = start_target(&fixture, &group, [127, 0, 0, 2]).await;
+    fixture.change_target("DeregisterTargets", &group, &id, Some(service.address.port())).await;
+    assert_eq!(get(frontend.address, "/").await.unwrap().status, 503);
     fixture.control.put_group("web", &slow).await.unwrap();
-    assert_eq!(get(front.address, "/").await.unwrap().status, 200, "the change has not propagated yet");
+    assert_eq!(get(frontend.address, "/").await.unwrap().status, 200, "the change has not propagated yet");
 }
 
 #[tokio::test]
 async fn samples_record_every_target_state_change() {
     let fixture = Fixture::new().await;
-    let (group, _) = fixture.group("web", quick()).await;
-    let (one, id) = target(&fixture, &group, [127, 0, 0, 2]).await;
-    let (_two, _) = target(&fixture, &group, [127, 0, 0, 3]).await;
-    fixture.change("DeregisterTargets", &group, &id, Some(one.address.port())).await;
+    let (group, _) = fixture.create_group("web", fast_options()).await;
+    let (one, id) = start_target(&fixture, &group, [127, 0, 0, 2]).await;
+    let (_two, _) = start_target(&fixture, &group, [127, 0, 0, 3]).await;
+    fixture.change_target("DeregisterTargets", &group, &id, Some(one.address.port())).await;
     fixture.wait_for_state(&group, &id, one.address.port(), "unused").await;
     wait_for("the last sample", async || {
         fixture.control.samples("web").await.unwrap().last().unwrap().draining == 0

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use fakeaws::{NewInstance, SCALING_TAG, ScalingOptions, TerminationHook};
 
-use crate::fixture::{Fixture, IDENTITY, request, wait_for};
+use crate::fixture::{AUTHORIZATION, Fixture, request, wait_for};
 
 #[tokio::test]
 async fn completing_the_hook_terminates_the_instance() {
@@ -44,18 +44,18 @@ async fn completing_the_hook_terminates_the_instance() {
     assert_eq!(call(&heartbeat).await.status, 200);
     let complete = format!("Action=CompleteLifecycleAction&LifecycleActionResult=CONTINUE{params}");
     assert_eq!(call(&complete).await.status, 200);
-    let is_ending = async || {
+    let is_terminated = async || {
         let instances = fixture.control.instances().await.unwrap();
         instances.iter().any(|instance| instance.id == id && instance.state == "terminated")
     };
-    wait_for("the instance to be terminated", is_ending).await;
+    wait_for("the instance to be terminated", is_terminated).await;
 
     let url = fixture.server.api_url();
     let form = "Version=2011-01-01&Action=DescribeLifecycleHooks";
-    let elsewhere = IDENTITY.replace("eu-central-1", "us-east-1");
+    let wrong_region = AUTHORIZATION.replace("eu-central-1", "us-east-1");
     for (headers, code) in [
         (vec![], "MissingAuthenticationToken"),
-        (vec![("authorization", elsewhere.as_str())], "SignatureDoesNotMatch"),
+        (vec![("authorization", wrong_region.as_str())], "SignatureDoesNotMatch"),
     ] {
         let raw = request(&url, "POST", "/", &headers, form.to_owned()).await.unwrap();
         assert_eq!(raw.error(), (403, code), "{}", raw.body);

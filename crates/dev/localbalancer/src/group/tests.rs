@@ -63,9 +63,9 @@ fn thresholds_count_consecutive_checks() {
         (Ok(()), TargetState::Unhealthy),
         (Ok(()), TargetState::InService),
     ];
-    for (row, (outcome, after)) in table.into_iter().enumerate() {
+    for (row, (outcome, expected)) in table.into_iter().enumerate() {
         group.record_check(epoch, outcome);
-        assert_eq!(state(&group, 1), after, "row {row}");
+        assert_eq!(state(&group, 1), expected, "row {row}");
     }
 }
 
@@ -77,11 +77,11 @@ fn drain_waits_for_the_last_request() {
     assert!(group.deregister(&target(1)).is_some());
     assert!(group.deregister(&target(1)).is_none(), "leaving twice started a second delay");
     assert!(group.pick().is_none(), "a draining target was picked");
-    group.finish_request(first.member, End::Completed);
+    group.finish_request(first.member, RequestOutcome::Completed);
     assert_eq!(state(&group, 1), TargetState::Draining);
-    group.finish_request(second.member, End::BrokenAnswer);
+    group.finish_request(second.member, RequestOutcome::BrokenAnswer);
     assert_eq!(state(&group, 1), TargetState::Absent);
-    assert!(!second.route.cut.is_cancelled());
+    assert!(!second.route.abort.is_cancelled());
     assert_eq!((group.counters().completed, group.counters().broken_answer), (1, 1));
 }
 
@@ -90,11 +90,11 @@ fn expired_drain_cuts_in_flight_requests() {
     let mut group = group(&[1]);
     let pick = group.pick().unwrap();
     let epoch = group.deregister(&target(1)).unwrap();
-    assert!(!pick.route.cut.is_cancelled());
+    assert!(!pick.route.abort.is_cancelled());
     group.expire(epoch);
-    assert!(pick.route.cut.is_cancelled());
+    assert!(pick.route.abort.is_cancelled());
     assert_eq!(state(&group, 1), TargetState::Absent);
-    group.finish_request(pick.member, End::Cut);
+    group.finish_request(pick.member, RequestOutcome::Aborted);
     assert_eq!(group.counters().cut, 1);
 }
 
@@ -102,16 +102,16 @@ fn expired_drain_cuts_in_flight_requests() {
 fn stale_checks_and_timers_are_ignored() {
     let mut group = group(&[1]);
     let pick = group.pick().unwrap();
-    let old_delay = group.deregister(&target(1)).unwrap();
-    group.record_check(old_delay, Ok(()));
-    group.record_check(old_delay, Ok(()));
+    let stale_epoch = group.deregister(&target(1)).unwrap();
+    group.record_check(stale_epoch, Ok(()));
+    group.record_check(stale_epoch, Ok(()));
     assert_eq!(state(&group, 1), TargetState::Draining, "a check made a draining target healthy");
     let epoch = group.register(target(1)).unwrap();
     assert_eq!(state(&group, 1), TargetState::Initial);
-    group.expire(old_delay);
+    group.expire(stale_epoch);
     assert_eq!(state(&group, 1), TargetState::Initial, "a stale drain timer removed the target");
-    assert!(group.should_check(epoch) && !group.should_check(old_delay));
-    group.finish_request(pick.member, End::Completed);
+    assert!(group.should_check(epoch) && !group.should_check(stale_epoch));
+    group.finish_request(pick.member, RequestOutcome::Completed);
     assert_eq!(state(&group, 1), TargetState::Initial);
 }
 
@@ -121,7 +121,7 @@ fn removal_without_drain_aborts_requests() {
     let picks = [group.pick().unwrap(), group.pick().unwrap()];
     group.remove(&target(1));
     for pick in picks {
-        assert_eq!(pick.route.cut.is_cancelled(), pick.route.address.port() == 1);
+        assert_eq!(pick.route.abort.is_cancelled(), pick.route.address.port() == 1);
     }
 }
 
@@ -146,14 +146,14 @@ fn target_changes_are_recorded_with_timestamps() {
     let pick = group.pick().unwrap();
     group.deregister(&target(1)).unwrap();
     group.stamp(at(2));
-    group.finish_request(pick.member, End::Completed);
+    group.finish_request(pick.member, RequestOutcome::Completed);
     group.stamp(at(3));
-    let kept: Vec<_> = group.changes().into_iter().map(|change| (change.at, change.state)).collect();
+    let history: Vec<_> = group.changes().into_iter().map(|change| (change.at, change.state)).collect();
     let expected = [
         (at(1), TargetState::Initial),
         (at(1), TargetState::InService),
         (at(2), TargetState::Draining),
         (at(3), TargetState::Absent),
     ];
-    assert_eq!(kept, expected);
+    assert_eq!(history, expected);
 }

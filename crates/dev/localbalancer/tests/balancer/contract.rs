@@ -14,7 +14,7 @@ struct World {
     server: Server,
     client: Client,
     backends: [Backend; 2],
-    held: Mutex<Option<JoinHandle<Result<FullResponse, hyper::Error>>>>,
+    in_flight: Mutex<Option<JoinHandle<Result<FullResponse, hyper::Error>>>>,
 }
 
 impl World {
@@ -42,15 +42,15 @@ impl Fixture for World {
         let backend = self.backend(target);
         let address = self.server.data_address();
         let before = backend.requests();
-        *self.held.lock().unwrap() = Some(tokio::spawn(support::get(address, "/hold")));
+        *self.in_flight.lock().unwrap() = Some(tokio::spawn(support::get(address, "/hold")));
         support::wait_for("the request to arrive", || async { backend.requests() == before + 1 }).await;
     }
 
     async fn end_request(&self, target: &Target) {
         self.backend(target).release_one();
-        let held = self.held.lock().unwrap().take().expect("a request should be in flight");
-        let seen = held.await.unwrap().expect("an in-flight request should survive a drain");
-        assert_eq!((seen.status.as_u16(), seen.text.as_str()), (200, target.host.as_str()));
+        let in_flight = self.in_flight.lock().unwrap().take().expect("a request should be in flight");
+        let response = in_flight.await.unwrap().expect("an in-flight request should survive a drain");
+        assert_eq!((response.status.as_u16(), response.text.as_str()), (200, target.host.as_str()));
     }
 
     async fn fail_next(&self, kind: FaultKind) {
@@ -74,7 +74,7 @@ impl Fixture for World {
 async fn client_satisfies_the_balancer_contract() {
     let (server, client) = support::start(Duration::from_secs(30)).await;
     let backends = [Backend::start("h1").await, Backend::start("h2").await];
-    let world = World { server, client, backends, held: Mutex::new(None) };
+    let world = World { server, client, backends, in_flight: Mutex::new(None) };
     contract::check(&world).await;
     assert_eq!(world.server.counters(support::GROUP).failed(), 0);
     world.server.shutdown().await;

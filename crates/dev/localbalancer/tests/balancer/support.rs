@@ -34,8 +34,8 @@ pub(crate) const GROUP: &str = "web";
 
 const DEADLINE: Duration = Duration::from_secs(20);
 
-/// Polls until `done` returns true. Panics with `what` on timeout.
-pub(crate) async fn wait_for<F: Future<Output = bool>>(what: &str, done: impl Fn() -> F) {
+/// Polls until `done` returns true. Panics with `description` on timeout.
+pub(crate) async fn wait_for<F: Future<Output = bool>>(description: &str, done: impl Fn() -> F) {
     let poll = async {
         while !done().await {
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -43,7 +43,7 @@ pub(crate) async fn wait_for<F: Future<Output = bool>>(what: &str, done: impl Fn
     };
     assert!(
         tokio::time::timeout(DEADLINE, poll).await.is_ok(),
-        "deadline has elapsed: waited {DEADLINE:?} for {what}"
+        "deadline has elapsed: waited {DEADLINE:?} for {description}"
     );
 }
 
@@ -133,7 +133,7 @@ impl Backend {
             loop {
                 let (stream, _) = listener.accept().await.unwrap();
                 let state = state.clone();
-                let service = service_fn(move |request| answer(state.clone(), request));
+                let service = service_fn(move |request| handle(state.clone(), request));
                 let serving = http1::Builder::new().serve_connection(TokioIo::new(stream), service);
                 tokio::spawn(stop.clone().run_until_cancelled_owned(serving));
             }
@@ -167,53 +167,56 @@ impl Drop for Backend {
     }
 }
 
-type Answer = Response<UnsyncBoxBody<Bytes, Infallible>>;
+type BackendResponse = Response<UnsyncBoxBody<Bytes, Infallible>>;
 
-async fn answer(shared: Arc<Shared>, request: Request<Incoming>) -> Result<Answer, hyper::Error> {
+async fn handle(shared: Arc<Shared>, request: Request<Incoming>) -> Result<BackendResponse, hyper::Error> {
     let path = request.uri().path().to_owned();
     if path == "/healthz" {
         let healthy = shared.healthy.load(Ordering::SeqCst);
         let status = if healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-        return Ok(plain(status, ""));
+        return Ok(text_response(status, ""));
     }
     shared.requests.fetch_add(1, Ordering::SeqCst);
     match path.as_str() {
         "/hold" => {
-            pass(shared.gate.clone()).await;
-            Ok(plain(StatusCode::OK, &shared.host))
+            wait_for_gate(shared.gate.clone()).await;
+            Ok(text_response(StatusCode::OK, &shared.host))
         }
         "/hold-body" => {
             let parts = [Bytes::from("begin "), Bytes::from("end")];
-            let body =
-                Held { parts: parts.into_iter(), gate: Box::pin(pass(shared.gate.clone())), begun: false };
+            let body = GatedBody {
+                parts: parts.into_iter(),
+                gate: Box::pin(wait_for_gate(shared.gate.clone())),
+                begun: false,
+            };
             Ok(Response::new(body.boxed_unsync()))
         }
         "/count" => {
             let length = request.into_body().collect().await?.to_bytes().len();
-            Ok(plain(StatusCode::OK, &length.to_string()))
+            Ok(text_response(StatusCode::OK, &length.to_string()))
         }
-        _ => Ok(plain(StatusCode::OK, &shared.host)),
+        _ => Ok(text_response(StatusCode::OK, &shared.host)),
     }
 }
 
-async fn pass(gate: Arc<Semaphore>) {
+async fn wait_for_gate(gate: Arc<Semaphore>) {
     gate.acquire().await.expect("semaphore should stay open").forget();
 }
 
-fn plain(status: StatusCode, text: &str) -> Answer {
+fn text_response(status: StatusCode, text: &str) -> BackendResponse {
     let mut response = Response::new(Full::new(Bytes::from(text.to_owned())).boxed_unsync());
     *response.status_mut() = status;
     response
 }
 
 /// A response body that sends its first chunk immediately, and the rest when the test releases it.
-struct Held {
+struct GatedBody {
     parts: std::array::IntoIter<Bytes, 2>,
     gate: Pin<Box<dyn Future<Output = ()> + Send>>,
     begun: bool,
 }
 
-impl Body for Held {
+impl Body for GatedBody {
     type Data = Bytes;
     type Error = Infallible;
 

@@ -1,4 +1,8 @@
-//! The exceptions to the invariants. Counting them shows when one starts to excuse more than it should.
+//! Known cases in which an invariant does not apply. Counting them shows when an exception starts to apply more often
+//! than it should.
+//!
+//! Each label names the check that allows the exception (a promise such as `P1`, or a module of `invariants`), and then
+//! the case.
 
 use super::{Coverage, Group, labels};
 
@@ -77,11 +81,11 @@ labels! {
 }
 
 impl Coverage {
-    /// Counts the exception if its cause is present, and returns whether it is.
-    pub(crate) fn excuses(&mut self, exception: Exception, has_cause: bool) -> bool {
-        if has_cause {
+    /// Returns `applies`, and counts the exception if it is true.
+    pub(crate) fn exempts(&mut self, exception: Exception, applies: bool) -> bool {
+        if applies {
             self.hit(Group::Exception, exception_label(&exception));
         }
-        has_cause
+        applies
     }
 }

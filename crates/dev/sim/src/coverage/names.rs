@@ -1,11 +1,12 @@
-//! The labels of all counted cases.
+//! The labels of all counted cases, as the coverage report prints them. `unmet` refers to cases by these labels.
 
 use model::{
     fleet::{
-        Act, Halt, Halting, Obstacle, Outcome, PhaseKind, Refusal, Report, Request, RolloutPhase, Step, Task,
+        Halt, HaltedPhase, Mutation, Obstacle, Outcome, PhaseKind, Refusal, Report, Request, RolloutPhase,
+        Step, Task,
     },
     host::Effect,
-    planner::Why,
+    planner::HoldReason,
 };
 
 use super::{EXCEPTIONS, labels};
@@ -46,7 +47,8 @@ pub(crate) enum Group {
     Advice,
     /// The events of `--cron`.
     Job,
-    /// Events of `--gates` that a short run, or one of the two worlds, may lack.
+    /// Events of `--gates` that need not occur: a short run may miss them, and some exist only in the service
+    /// simulation or only in the system simulation.
     Rare,
     /// Cases that an invariant accepts by exception. They are counted, but need not occur.
     Exception,
@@ -81,24 +83,24 @@ impl Group {
 }
 
 labels! {
-    pub(crate) fn command_label(Act), COMMANDS:
-    Act::Enrol(_) => "enrol",
-    Act::Depart { .. } => "depart",
-    Act::Silent { .. } => "silent",
-    Act::Report { .. } => "report",
-    Act::Plan { .. } => "plan",
-    Act::Job { .. } => "job",
-    Act::Ask { .. } => "ask",
-    Act::DrainHost { .. } => "drain host",
-    Act::ParkHost { .. } => "park host",
-    Act::RaiseLevel { .. } => "raise level",
-    Act::GiveWay { .. } => "give way",
-    Act::Key(_) => "key",
-    Act::Outbox(_) => "outbox",
-    Act::RequireTls { .. } => "require tls",
-    Act::Ban { .. } => "ban",
-    Act::LiftBan { .. } => "lift ban",
-    Act::Freeze { .. } | Act::Thaw { .. } => "gates",
+    pub(crate) fn command_label(Mutation), COMMANDS:
+    Mutation::Enrol(_) => "enrol",
+    Mutation::Depart { .. } => "depart",
+    Mutation::MarkSilent { .. } => "silent",
+    Mutation::Report { .. } => "report",
+    Mutation::Plan { .. } => "plan",
+    Mutation::Job { .. } => "job",
+    Mutation::Request { .. } => "ask",
+    Mutation::DrainHost { .. } => "drain host",
+    Mutation::ParkHost { .. } => "park host",
+    Mutation::RaiseLevel { .. } => "raise level",
+    Mutation::MarkReplaced { .. } => "give way",
+    Mutation::Key(_) => "key",
+    Mutation::Outbox(_) => "outbox",
+    Mutation::RequireTls { .. } => "require tls",
+    Mutation::Ban { .. } => "ban",
+    Mutation::LiftBan { .. } => "lift ban",
+    Mutation::Freeze { .. } | Mutation::Thaw { .. } => "gates",
 }
 
 labels! {
@@ -145,8 +147,8 @@ labels! {
     Report::Staged { .. } => "staged",
     Report::NotStaged { .. } => "not staged",
     Report::System(_) => "system",
-    Report::Runs { .. } => "runs",
-    Report::Moved { .. } => "moved",
+    Report::CurrentRelease { .. } => "runs",
+    Report::PhaseChanged { .. } => "moved",
     Report::Failed { .. } => "failed",
     Report::Changed { .. } => "changed",
     Report::Reverted { .. } => "reverted",
@@ -205,7 +207,7 @@ labels! {
     Refusal::AgentTooOld { .. } => "agent too old",
     Refusal::AnotherHost { .. } => "another host",
     Refusal::ReasonMissing => "reason missing",
-    Refusal::GivesWay { .. } => "gives way",
+    Refusal::BeingReplaced { .. } => "gives way",
     Refusal::Stopped { .. } => "stopped",
     Refusal::BelowFloor { .. } => "below floor",
     Refusal::NotTolerated { .. } => "not tolerated",
@@ -220,9 +222,9 @@ labels! {
     RolloutPhase::Migrating => "migrating",
     RolloutPhase::Rolling => "rolling",
     RolloutPhase::RollingBack { .. } => "rolling back",
-    RolloutPhase::Halted { during: Halting::Staging, .. } => "halted in staging",
-    RolloutPhase::Halted { during: Halting::Migrating, .. } => "halted in migrating",
-    RolloutPhase::Halted { during: Halting::Rolling, .. } => "halted in rolling",
+    RolloutPhase::Halted { during: HaltedPhase::Staging, .. } => "halted in staging",
+    RolloutPhase::Halted { during: HaltedPhase::Migrating, .. } => "halted in migrating",
+    RolloutPhase::Halted { during: HaltedPhase::Rolling, .. } => "halted in rolling",
     RolloutPhase::Ended { .. } => "ended",
 }
 
@@ -243,10 +245,10 @@ labels! {
     Halt::MigrationUnknown { .. } => "migration unknown",
     Halt::Failed { .. } => "failed",
     Halt::BackupFailed { .. } => "backup failed",
-    Halt::NoWayBack { .. } => "no way back",
+    Halt::NoRevertPath { .. } => "no way back",
     Halt::WrongSystem { .. } => "wrong system",
     Halt::Trial { .. } => "trial",
-    Halt::SetBack { .. } => "set back",
+    Halt::Setback { .. } => "set back",
     Halt::Alarm { .. } => "alarm",
 }
 
@@ -267,51 +269,51 @@ labels! {
 }
 
 labels! {
-    pub(crate) fn hold_label(Why), HOLDS:
-    Why::LeaderLearning => "leader_learning",
-    Why::Staging { .. } => "staging",
-    Why::Secrets { .. } => "secrets_missing",
-    Why::Unsigned { .. } => "unsigned",
-    Why::Migrating { .. } => "migrating",
-    Why::MigrationUnknown { .. } => "migration_unknown",
-    Why::MigrationFailed { .. } => "migration_failed",
-    Why::Changing { .. } => "changing",
-    Why::NoFreeSlot { .. } => "no_free_slot",
-    Why::BudgetSpent { .. } => "budget_spent",
-    Why::HostSilent { .. } | Why::MigratorSilent { .. } => "host_silent",
-    Why::HostStuck { .. } => "host_stuck",
-    Why::HostFailed { .. } => "host_failed",
-    Why::Retiring { .. } => "retiring",
-    Why::RetryLater { .. } => "retry_later",
-    Why::WaveSoak { .. } => "wave_soak",
-    Why::Paused { .. } => "paused",
-    Why::Halted { .. } => "halted",
-    Why::Queued { .. } => "queued",
-    Why::ConfigurationDiffers { .. } => "configuration_differs",
-    Why::Blocked { obstacle: Obstacle::OldRelease { .. } } => "old_release_runs",
-    Why::Blocked { obstacle: Obstacle::Restored { .. } }
-        | Why::Misfit { obstacle: Obstacle::Restored { .. }, .. } => "database_restored",
-    Why::Blocked { obstacle: Obstacle::BelowFloor { .. } } | Why::Misfit { .. } => "below_floor",
-    Why::Blocked { obstacle: Obstacle::ContractDue { .. } } => "contract_pending: not scheduled",
-    Why::Stopped { .. } => "service_stopped",
-    Why::Blocked { obstacle: Obstacle::ContractPending { .. } } => "contract_pending",
-    Why::Blocked { obstacle: Obstacle::NoBackupHost { .. } } => "no_backup_host",
-    Why::Blocked { obstacle: Obstacle::OtherService { .. } } => "other_service",
-    Why::Blocked { obstacle: Obstacle::JobRunning { .. } } => "job_running",
-    Why::Blocked { obstacle: Obstacle::JobHostSilent { .. } | Obstacle::JobsUnreported { .. } } => "job_host_silent",
-    Why::ContractFailed { .. } => "contract_failed",
-    Why::RunningTask { .. } => "migrating: backup or contract",
-    Why::NoWayBack { .. } => "halted: no way back",
-    Why::System { .. } => "system",
-    Why::Gate { .. } => "gates",
-    Why::NoHosts => "no_hosts",
+    pub(crate) fn hold_label(HoldReason), HOLDS:
+    HoldReason::LeaderLearning => "leader_learning",
+    HoldReason::Staging { .. } => "staging",
+    HoldReason::Secrets { .. } => "secrets_missing",
+    HoldReason::Unsigned { .. } => "unsigned",
+    HoldReason::Migrating { .. } => "migrating",
+    HoldReason::MigrationUnknown { .. } => "migration_unknown",
+    HoldReason::MigrationFailed { .. } => "migration_failed",
+    HoldReason::Changing { .. } => "changing",
+    HoldReason::NoFreeSlot { .. } => "no_free_slot",
+    HoldReason::BudgetSpent { .. } => "budget_spent",
+    HoldReason::HostSilent { .. } | HoldReason::MigratorSilent { .. } => "host_silent",
+    HoldReason::HostStuck { .. } => "host_stuck",
+    HoldReason::HostFailed { .. } => "host_failed",
+    HoldReason::Retiring { .. } => "retiring",
+    HoldReason::RetryLater { .. } => "retry_later",
+    HoldReason::WaveSoak { .. } => "wave_soak",
+    HoldReason::Paused { .. } => "paused",
+    HoldReason::Halted { .. } => "halted",
+    HoldReason::Queued { .. } => "queued",
+    HoldReason::ConfigurationDiffers { .. } => "configuration_differs",
+    HoldReason::Blocked { obstacle: Obstacle::OldRelease { .. } } => "old_release_runs",
+    HoldReason::Blocked { obstacle: Obstacle::Restored { .. } }
+        | HoldReason::SchemaMismatch { obstacle: Obstacle::Restored { .. }, .. } => "database_restored",
+    HoldReason::Blocked { obstacle: Obstacle::BelowFloor { .. } } | HoldReason::SchemaMismatch { .. } => "below_floor",
+    HoldReason::Blocked { obstacle: Obstacle::ContractDue { .. } } => "contract_pending: not scheduled",
+    HoldReason::Stopped { .. } => "service_stopped",
+    HoldReason::Blocked { obstacle: Obstacle::ContractPending { .. } } => "contract_pending",
+    HoldReason::Blocked { obstacle: Obstacle::NoBackupHost { .. } } => "no_backup_host",
+    HoldReason::Blocked { obstacle: Obstacle::OtherService { .. } } => "other_service",
+    HoldReason::Blocked { obstacle: Obstacle::JobRunning { .. } } => "job_running",
+    HoldReason::Blocked { obstacle: Obstacle::JobHostSilent { .. } | Obstacle::JobsUnreported { .. } } => "job_host_silent",
+    HoldReason::ContractFailed { .. } => "contract_failed",
+    HoldReason::RunningTask { .. } => "migrating: backup or contract",
+    HoldReason::NoRevertPath { .. } => "halted: no way back",
+    HoldReason::System { .. } => "system",
+    HoldReason::Gate { .. } => "gates",
+    HoldReason::NoHosts => "no_hosts",
 }
 
 labels! {
     pub(crate) fn effect_label(Effect), EFFECTS:
     Effect::Persist(_) => "persist",
     Effect::Observe { .. } => "observe",
-    Effect::QueryStanding { .. } => "query standing",
+    Effect::QueryTargetHealth { .. } => "query standing",
     Effect::QueryStaged { .. } => "query staged",
     Effect::Stage { .. } => "stage",
     Effect::Collect { .. } => "collect",

@@ -1,4 +1,4 @@
-//! The cases that a run without options need not hit.
+//! The cases that a run without options need not hit. `names` maps each label to the enum variant that it counts.
 
 use super::Group;
 
@@ -25,7 +25,7 @@ pub(crate) const UNMET: &[(Group, &str, &str)] = &[
     (Group::Request, "retry migration", NO_ADVICE),
     (Group::Hold, "service_stopped", NO_ADVICE),
     (Group::Hold, "contract_pending: not scheduled", NO_ADVICE),
-    (Group::Item, "urgent rollback", "it is played with --fast"),
+    (Group::Item, "urgent rollback", "simulated only with --fast"),
     (Group::Item, "incident", NO_ADVICE),
     (Group::Command, "job", NO_JOBS),
     (Group::Request, "job", NO_JOBS),
@@ -45,13 +45,13 @@ pub(crate) const UNMET: &[(Group, &str, &str)] = &[
     (Group::Request, "sign", "no host requires signatures"),
     (Group::Hold, "unsigned", "no host requires signatures"),
     (Group::Refusal, "agent too old", "all agents are of one build"),
-    (Group::Refusal, "budget", PLANNED),
+    (Group::Refusal, "budget", AVOIDED_BY_PLANNER),
     (Group::Refusal, "gives way", "clusters that are rebuilt are not simulated"),
     (Group::Refusal, "host not free", "once in 2000 seeds"),
-    (Group::Refusal, "migration locked", PLANNED),
-    (Group::Refusal, "no free slot", PLANNED),
-    (Group::Refusal, "not migrated", PLANNED),
-    (Group::Refusal, "not staged", PLANNED),
+    (Group::Refusal, "migration locked", AVOIDED_BY_PLANNER),
+    (Group::Refusal, "no free slot", AVOIDED_BY_PLANNER),
+    (Group::Refusal, "not migrated", AVOIDED_BY_PLANNER),
+    (Group::Refusal, "not staged", AVOIDED_BY_PLANNER),
     (Group::Refusal, "reason missing", "simulated operators always give a reason"),
     (
         Group::Refusal,
@@ -68,11 +68,11 @@ pub(crate) const UNMET: &[(Group, &str, &str)] = &[
     (Group::Hold, "migration_failed", "needs a migration that fails only on a joiner: not in 2000 seeds"),
 ];
 
-const NO_SYSTEMS: &str = "system releases are played with --systems";
-const NO_GATES: &str = "gates are played with --gates";
-const NO_ADVICE: &str = "recoveries are played with --advice";
-const NO_JOBS: &str = "jobs are played with --cron";
+const NO_SYSTEMS: &str = "system releases are simulated only with --systems";
+const NO_GATES: &str = "gates are simulated only with --gates";
+const NO_ADVICE: &str = "recoveries are simulated only with --advice";
+const NO_JOBS: &str = "jobs are simulated only with --cron";
 const NO_TLS: &str = "connections and their keys are not simulated";
 
-const PLANNED: &str =
+const AVOIDED_BY_PLANNER: &str =
     "the planner applies the fleet machine's rules, and an outdated plan is refused as a whole";

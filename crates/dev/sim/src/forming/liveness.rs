@@ -10,27 +10,27 @@ use super::{
     table::{MessageId, NodeId, Table},
 };
 
-/// The limit on turns of all hosts. A failed roster and its successor take a few each.
+/// The limit on turns. In one turn, every host acts once. A failed roster and its successor take a few turns each.
 const MAX_TURNS: usize = 40;
 /// The limit on messages per turn.
 const MAX_MESSAGES: usize = 2000;
 
-/// Runs without faults: lists are complete and correct, messages arrive, and each host finishes its work before the
-/// next one's head start expires.
-pub(super) fn check(table: &mut Table, from: &[NodeId; MAX_HOSTS]) -> Result<(), String> {
-    let mut nodes = *from;
+/// Continues from `initial` without faults: inventory lists are complete and correct, messages arrive, and each host
+/// finishes its work before the next host's timer lets it propose a roster.
+pub(super) fn check(table: &mut Table, initial: &[NodeId; MAX_HOSTS]) -> Result<(), String> {
+    let mut nodes = *initial;
     let hosts = table.scenario.hosts;
     let all = (0..hosts).fold(0_u8, |bits, host| bits | (1 << host));
-    let is_away = |table: &Table, host: usize| table.summary(from[host]).is_terminated;
-    let away = (0..hosts).filter(|host| is_away(table, *host)).fold(0_u8, |bits, host| bits | (1 << host));
-    let dead = away & !table.scenario.absent;
+    let is_down = |table: &Table, host: usize| table.summary(initial[host]).is_terminated;
+    let down = (0..hosts).filter(|host| is_down(table, *host)).fold(0_u8, |bits, host| bits | (1 << host));
+    let dead = down & !table.scenario.absent;
     for _ in 0..MAX_TURNS {
         if has_formed(table, &nodes[..hosts]) {
             return Ok(());
         }
-        for host in (0..hosts).filter(|host| away & (1 << host) == 0) {
+        for host in (0..hosts).filter(|host| down & (1 << host) == 0) {
             let mut queue = VecDeque::new();
-            deliver(table, &mut nodes, host, Input::Listed { shown: all, dead }, &mut queue);
+            deliver(table, &mut nodes, host, Input::Listed { listed: all, dead }, &mut queue);
             // The first timeout ends the wait for silent hosts. The second makes it this host's turn.
             deliver(table, &mut nodes, host, Input::Timeout, &mut queue);
             deliver(table, &mut nodes, host, Input::Timeout, &mut queue);
@@ -54,12 +54,12 @@ fn deliver(
 ) {
     let mut next = Some(input);
     while let Some(input) = next {
-        let transitions = table.after(nodes[host], input);
+        let transitions = table.transitions(nodes[host], input);
         // A terminated host ignores all inputs.
-        let Some(after) = transitions.first() else { return };
-        nodes[host] = after.node;
-        queue.extend(&after.sent);
-        next = table.summary(nodes[host]).is_running.then_some(Input::Started);
+        let Some(transition) = transitions.first() else { return };
+        nodes[host] = transition.node;
+        queue.extend(&transition.sent);
+        next = table.summary(nodes[host]).is_starting.then_some(Input::Started);
     }
 }
 
@@ -73,10 +73,11 @@ fn has_formed(table: &Table, nodes: &[NodeId]) -> bool {
 fn check_holds(table: &Table, nodes: &[NodeId]) -> Result<(), String> {
     let alive = || nodes.iter().map(|id| table.node(*id)).filter(|node| !node.is_terminated);
     let holds: Vec<(usize, Vec<FormingHold>)> =
-        alive().map(|node| (node.host, node.former.holds())).collect();
-    let lost = |name: &model::HostId| alive().any(|node| node.disk > 0 && self::name(node.host) == *name);
+        alive().map(|node| (node.host, node.machine.holds())).collect();
+    let has_lost_disk =
+        |name: &model::HostId| alive().any(|node| node.disk > 0 && self::name(node.host) == *name);
     let is_named = holds.iter().flat_map(|(_, holds)| holds).any(|hold| match hold {
-        FormingHold::DuplicateHost { host, .. } | FormingHold::Disagrees { host, .. } => lost(host),
+        FormingHold::DuplicateHost { host, .. } | FormingHold::Disagrees { host, .. } => has_lost_disk(host),
         _ => false,
     });
     let is_explained = alive().zip(&holds).all(|(node, (_, holds))| !holds.is_empty() || has_cluster(node));
@@ -90,5 +91,5 @@ fn check_holds(table: &Table, nodes: &[NodeId]) -> Result<(), String> {
 }
 
 fn has_cluster(node: &super::node::Node) -> bool {
-    node.former.cluster().is_some()
+    node.machine.cluster().is_some()
 }

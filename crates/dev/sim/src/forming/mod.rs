@@ -1,11 +1,12 @@
 //! A model checker for cluster forming, which explores every order of events on a few hosts.
 //!
-//! Each host's shipped [`Former`](model::forming::Former) receives every possible input ([`node`]), and each global
-//! state is visited once ([`search`]). A sent message may arrive at any time, repeatedly, or never. That models delay,
-//! loss, duplication and reordering. Any time may pass between two events.
+//! Each host's shipped [`FormingMachine`](model::forming::FormingMachine) receives every possible input ([`node`]), and
+//! each global state is visited once ([`search`]). A sent message may arrive at any time, repeatedly, or never. That
+//! models delay, loss, duplication and reordering. Any time may pass between two events.
 //!
 //! If two groups can form, the search finds the shortest trace. Only [`walks`] uses randomness, for clusters that are
-//! too large to search. Out of scope: Raft and its majorities, and disabling rules, which mutants do in a copy.
+//! too large to search. Raft and its majorities are out of scope. There is no switch to disable a forming rule:
+//! mutation tests do that by patching a copy of the source.
 
 mod liveness;
 mod node;
@@ -27,7 +28,7 @@ use std::{
 use clap::Args;
 
 use self::{
-    report::Explored,
+    report::Exploration,
     rules::RULES,
     scenario::{LIMITS, SAFE, Scenario, WALKS},
     search::Search,
@@ -61,8 +62,8 @@ pub(crate) fn check(options: &Options) -> ExitCode {
     let began = Instant::now();
     let all = SAFE.iter().chain(LIMITS).chain(RULES).map(|scenario| (scenario, false));
     let all = all.chain(WALKS.iter().map(|scenario| (scenario, true)));
-    let wanted: Vec<(&Scenario, bool)> = all.filter(|(scenario, _)| options.wants(scenario)).collect();
-    if wanted.is_empty() {
+    let selected: Vec<(&Scenario, bool)> = all.filter(|(scenario, _)| options.selects(scenario)).collect();
+    if selected.is_empty() {
         println!("sim: forming: there is no such scenario");
         return ExitCode::FAILURE;
     }
@@ -70,17 +71,18 @@ pub(crate) fn check(options: &Options) -> ExitCode {
     let states = AtomicUsize::new(0);
     let passed = AtomicBool::new(true);
     let explore = || {
-        while let Some((scenario, is_random)) = wanted.get(next.fetch_add(1, Ordering::Relaxed)) {
-            let explored = options.explore(scenario, *is_random);
-            states.fetch_add(explored.states, Ordering::Relaxed);
+        while let Some((scenario, is_random)) = selected.get(next.fetch_add(1, Ordering::Relaxed)) {
+            let exploration = options.explore(scenario, *is_random);
+            states.fetch_add(exploration.states, Ordering::Relaxed);
             print!(
                 "forming: {}: {}, {}\n{}",
                 scenario.name,
-                explored.extent(),
+                exploration.summary(),
                 scenario.description,
-                explored.trace()
+                exploration.trace()
             );
-            passed.fetch_and(explored.counterexample.is_some() == scenario.is_limit, Ordering::Relaxed);
+            passed
+                .fetch_and(exploration.counterexample.is_some() == scenario.expects_split, Ordering::Relaxed);
         }
     };
     let cores = thread::available_parallelism().map_or(1, usize::from);
@@ -93,13 +95,13 @@ pub(crate) fn check(options: &Options) -> ExitCode {
 }
 
 impl Options {
-    fn wants(&self, scenario: &Scenario) -> bool {
+    fn selects(&self, scenario: &Scenario) -> bool {
         self.only.as_ref().map_or(self.full || !scenario.is_long, |name| scenario.name == *name)
     }
 
-    fn explore(&self, scenario: &Scenario, is_random: bool) -> Explored {
-        let limit = self.states.unwrap_or(scenario.limit);
-        let scenario = Scenario { limit, is_planted: self.planted, ..*scenario };
+    fn explore(&self, scenario: &Scenario, is_random: bool) -> Exploration {
+        let limit = self.states.unwrap_or(scenario.max_states);
+        let scenario = Scenario { max_states: limit, is_mutant: self.planted, ..*scenario };
         if is_random { walks::walk(scenario, self.full) } else { Search::new(scenario).run() }
     }
 }

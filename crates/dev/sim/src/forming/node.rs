@@ -9,8 +9,8 @@ use std::{
 use model::{
     ClusterId, HostId, Timestamp,
     forming::{
-        Answer, Ask, Effect, Event, Former, FormingState, Identity, Listing, Options, Record, Refusal,
-        Roster, Said, StateUuid,
+        Effect, Event, FormingMachine, FormingState, Identity, Listing, Options, Record, Refusal,
+        RequestMessage, ResponseBody, ResponseMessage, Roster, StateUuid,
     },
 };
 
@@ -24,16 +24,16 @@ const HEAD_START: Duration = Duration::from_millis(1);
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Node {
     pub(super) host: HostIndex,
-    /// How often its state directory was emptied.
+    /// How often the host's state directory was emptied.
     pub(super) disk: u8,
-    pub(super) former: Former,
+    pub(super) machine: FormingMachine,
     pub(super) stored: Record,
-    /// The groups that were started on its disk.
+    /// The Raft groups that were initialised on the host's current disk.
     pub(super) started: BTreeSet<Roster>,
-    /// The groups that were started on disks that it lost.
+    /// The Raft groups that were initialised on disks that the host has since lost.
     pub(super) lost: BTreeSet<Roster>,
     /// The group that is being started.
-    pub(super) running: Option<Roster>,
+    pub(super) starting: Option<Roster>,
     pub(super) is_terminated: bool,
 }
 
@@ -46,8 +46,8 @@ pub(super) struct Message {
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) enum Body {
-    Ask(Ask),
-    Answer(Answer),
+    Request(RequestMessage),
+    Answer(ResponseMessage),
     /// The first message of a group's Raft.
     Contact(ClusterId),
     /// The group has admitted the host.
@@ -61,7 +61,7 @@ pub(super) enum Input {
     Timeout,
     /// The inventory answers, with bit sets of the listed and the terminated hosts.
     Listed {
-        shown: u8,
+        listed: u8,
         dead: u8,
     },
     /// The group is on the disk.
@@ -70,8 +70,8 @@ pub(super) enum Input {
     Crash,
     DiskLost,
     Terminated,
-    /// An operator sets a host aside.
-    SetAside(HostIndex),
+    /// An operator bootstraps the cluster without this host.
+    Exclude(HostIndex),
 }
 
 /// A host's state after an input, and the messages that it sent.
@@ -87,7 +87,7 @@ pub(super) fn name(host: HostIndex) -> HostId {
 }
 
 /// The index of the host with this name.
-pub(super) fn number(host: &HostId) -> HostIndex {
+pub(super) fn host_index(host: &HostId) -> HostIndex {
     host.as_str().trim_start_matches('h').parse::<HostIndex>().map_or(0, |number| number - 1)
 }
 
@@ -96,9 +96,9 @@ fn identity(host: HostIndex, disk: u8) -> Identity {
 }
 
 fn listing(host: HostIndex, terminated: bool) -> Listing {
-    let last = u8::try_from(host + 1).unwrap_or(u8::MAX);
-    let address = ([10, 0, 0, last], 7000).into();
-    let launched = u64::from(last);
+    let last_octet = u8::try_from(host + 1).unwrap_or(u8::MAX);
+    let address = ([10, 0, 0, last_octet], 7000).into();
+    let launched = u64::from(last_octet);
     Listing { host: name(host), address, zone: None, launched, terminated }
 }
 
@@ -109,35 +109,35 @@ pub(super) fn hosts_of(bits: u8) -> impl Iterator<Item = HostIndex> {
 impl Node {
     pub(super) fn new(scenario: &Scenario, host: HostIndex, disk: u8) -> Self {
         let stored = if disk == 0 { initial_record(scenario, host) } else { Record::default() };
-        let former = former(scenario, host, disk, &stored);
-        let group = if disk == 0 { formed(scenario, host) } else { None };
+        let machine = new_machine(scenario, host, disk, &stored);
+        let group = if disk == 0 { initial_group(scenario, host) } else { None };
         let started =
-            group.into_iter().filter(|group| group.voters().any(|seat| seat.identity.host == name(host)));
+            group.into_iter().filter(|group| group.voters().any(|entry| entry.identity.host == name(host)));
         let is_terminated = scenario.absent & (1 << host) != 0;
         Self {
             host,
             disk,
-            former,
+            machine,
             stored,
             started: started.collect(),
             lost: BTreeSet::new(),
-            running: None,
+            starting: None,
             is_terminated,
         }
     }
 
     /// Restarts the agent from its stored record.
     pub(super) fn restarted(&self, scenario: &Scenario) -> Self {
-        let former = former(scenario, self.host, self.disk, &self.stored);
-        Self { former, running: None, ..self.clone() }.normalized(scenario)
+        let machine = new_machine(scenario, self.host, self.disk, &self.stored);
+        Self { machine, starting: None, ..self.clone() }.normalized(scenario)
     }
 
     /// Drops state that a host with a group no longer uses. Such a host only answers from its record, and finishes
     /// initialising its group.
     fn normalized(mut self, scenario: &Scenario) -> Self {
-        if self.stored == *self.former.record() && self.stored.cluster().is_some() {
-            self.former = former(scenario, self.host, self.disk, &self.stored);
-            self.running = match &self.stored.standing {
+        if self.stored == *self.machine.record() && self.stored.cluster().is_some() {
+            self.machine = new_machine(scenario, self.host, self.disk, &self.stored);
+            self.starting = match &self.stored.state {
                 FormingState::Initialising(roster) => Some(roster.clone()),
                 _ => None,
             };
@@ -145,18 +145,18 @@ impl Node {
         self
     }
 
-    /// The groups that it is in, or that are on its disk.
+    /// The groups that the host is a member of, or has initialised on its current disk.
     pub(super) fn groups(&self) -> BTreeSet<&ClusterId> {
-        let member = match &self.stored.standing {
+        let member = match &self.stored.state {
             FormingState::Member { cluster } => Some(cluster),
             _ => None,
         };
         self.started.iter().map(|roster| &roster.cluster).chain(member).collect()
     }
 
-    /// The groups that it was ever a voter of.
-    pub(super) fn voted(&self) -> BTreeSet<&Roster> {
-        let starting = match &self.stored.standing {
+    /// The groups in which the host was ever a voter.
+    pub(super) fn voter_groups(&self) -> BTreeSet<&Roster> {
+        let starting = match &self.stored.state {
             FormingState::Initialising(roster) => Some(roster),
             _ => None,
         };
@@ -164,7 +164,12 @@ impl Node {
     }
 
     /// The possible outcomes of an input: first without a crash, then with a crash after each effect.
-    pub(super) fn after(&self, scenario: &Scenario, input: Input, message: Option<&Message>) -> Vec<Outcome> {
+    pub(super) fn outcomes(
+        &self,
+        scenario: &Scenario,
+        input: Input,
+        message: Option<&Message>,
+    ) -> Vec<Outcome> {
         let without_messages = |node| vec![Outcome { node, sent: Vec::new() }];
         let event = match input {
             Input::Crash => return without_messages(self.restarted(scenario)),
@@ -176,21 +181,21 @@ impl Node {
                 return without_messages(Self { is_terminated: true, ..self.restarted(scenario) });
             }
             Input::Deliver(_) => match message {
-                Some(message) => arrival(message),
+                Some(message) => event_for(message),
                 None => return Vec::new(),
             },
             Input::Timeout => Event::DeadlinePassed,
-            Input::Listed { shown, dead } => {
-                Event::Listed(hosts_of(shown).map(|host| listing(host, dead & (1 << host) != 0)).collect())
+            Input::Listed { listed, dead } => {
+                Event::Listed(hosts_of(listed).map(|host| listing(host, dead & (1 << host) != 0)).collect())
             }
-            Input::SetAside(host) => Event::Bootstrap { without: [name(host)].into(), reason: "dead".into() },
+            Input::Exclude(host) => Event::Bootstrap { without: [name(host)].into(), reason: "dead".into() },
             Input::StartFailed => Event::InitialiseFailed { problem: "disk is full".into() },
             Input::Started => return self.finish_start(scenario),
         };
         let now = if input == Input::Timeout { ALL_EXPIRED } else { Timestamp(0) };
         let mut node = self.clone();
         if input == Input::StartFailed {
-            node.running = None;
+            node.starting = None;
         }
         node.handle(scenario, event, now, message.map(|message| message.from), Vec::new())
     }
@@ -198,9 +203,10 @@ impl Node {
     /// The group is on disk. Its Raft contacts the other voters, and then the machine is notified.
     fn finish_start(&self, scenario: &Scenario) -> Vec<Outcome> {
         let mut node = self.clone();
-        let Some(roster) = node.running.take() else { return Vec::new() };
+        let Some(roster) = node.starting.take() else { return Vec::new() };
         let cluster = roster.cluster.clone();
-        let voters = roster.voters().map(|seat| number(&seat.identity.host)).filter(|to| *to != self.host);
+        let voters =
+            roster.voters().map(|entry| host_index(&entry.identity.host)).filter(|to| *to != self.host);
         let body = Body::Contact(cluster.clone());
         let sent: Vec<Message> =
             voters.map(|to| Message { from: self.host, to, body: body.clone() }).collect();
@@ -216,33 +222,33 @@ impl Node {
         scenario: &Scenario,
         event: Event,
         now: Timestamp,
-        asker: Option<HostIndex>,
+        requester: Option<HostIndex>,
         mut sent: Vec<Message>,
     ) -> Vec<Outcome> {
         let mut crashes = Vec::new();
-        for effect in self.former.handle(event, now) {
-            self.perform(effect, asker, &mut sent);
+        for effect in self.machine.handle(event, now) {
+            self.perform(effect, requester, &mut sent);
             crashes.push(Outcome { node: self.restarted(scenario), sent: sent.clone() });
         }
-        self.former = self.former.timeless();
+        self.machine = self.machine.without_timestamps();
         let mut outcomes = vec![Outcome { node: self.normalized(scenario), sent }];
         outcomes.append(&mut crashes);
         outcomes
     }
 
-    fn perform(&mut self, effect: Effect, asker: Option<HostIndex>, sent: &mut Vec<Message>) {
+    fn perform(&mut self, effect: Effect, requester: Option<HostIndex>, sent: &mut Vec<Message>) {
         let from = self.host;
         match effect {
             Effect::Persist(record) => self.stored = record,
             Effect::Reply(answer) => {
-                sent.extend(asker.map(|to| Message { from, to, body: Body::Answer(normalized(answer)) }));
+                sent.extend(requester.map(|to| Message { from, to, body: Body::Answer(normalized(answer)) }));
             }
-            Effect::Ask { to, ask, .. } => {
-                sent.push(Message { from, to: number(&to), body: Body::Ask(ask) });
+            Effect::Send { to, request, .. } => {
+                sent.push(Message { from, to: host_index(&to), body: Body::Request(request) });
             }
-            Effect::Initialise(roster) => self.running = Some(roster),
+            Effect::Initialise(roster) => self.starting = Some(roster),
             Effect::Join { cluster, via } => {
-                let member = via.keys().next().map(number);
+                let member = via.keys().next().map(host_index);
                 let joined = |member| Message { from: member, to: from, body: Body::Joined(cluster) };
                 sent.extend(member.map(joined));
             }
@@ -251,37 +257,38 @@ impl Node {
     }
 }
 
-/// The first roster that the first of these hosts proposes for them.
-fn proposed(hosts: u8) -> Option<Roster> {
-    let seats: Vec<_> = hosts_of(hosts).map(|host| (listing(host, false), identity(host, 0).state)).collect();
-    Roster::new(seats.first()?.1, 1, &seats, BTreeMap::new())
+/// The roster of round 1 for the hosts in the bit mask, as proposed by the host with the lowest index.
+fn proposed_roster(hosts: u8) -> Option<Roster> {
+    let entries: Vec<_> =
+        hosts_of(hosts).map(|host| (listing(host, false), identity(host, 0).state)).collect();
+    Roster::new(entries.first()?.1, 1, &entries, BTreeMap::new())
 }
 
 /// The host's group at the start of the scenario.
-fn formed(scenario: &Scenario, host: HostIndex) -> Option<Roster> {
-    (scenario.formed & (1 << host) != 0).then(|| proposed(scenario.formed)).flatten()
+fn initial_group(scenario: &Scenario, host: HostIndex) -> Option<Roster> {
+    (scenario.formed & (1 << host) != 0).then(|| proposed_roster(scenario.formed)).flatten()
 }
 
 /// The host's record at the start of the scenario.
 fn initial_record(scenario: &Scenario, host: HostIndex) -> Record {
-    if let Some(Roster { cluster, .. }) = formed(scenario, host) {
-        return Record { round: 1, standing: FormingState::Member { cluster }, ..Record::default() };
+    if let Some(Roster { cluster, .. }) = initial_group(scenario, host) {
+        return Record { round: 1, state: FormingState::Member { cluster }, ..Record::default() };
     }
-    let begun = scenario.begun.filter(|(_, agreed)| agreed & (1 << host) != 0);
-    match begun.and_then(|(hosts, _)| proposed(hosts)) {
-        Some(roster) => Record { round: 1, standing: FormingState::Agreed(roster), ..Record::default() },
+    let initial = scenario.initial_roster.filter(|(_, agreed)| agreed & (1 << host) != 0);
+    match initial.and_then(|(hosts, _)| proposed_roster(hosts)) {
+        Some(roster) => Record { round: 1, state: FormingState::Agreed(roster), ..Record::default() },
         None => Record::default(),
     }
 }
 
 /// Drops details that do not affect the receiver: the reason for a refusal, unless it names hosts, and which other
 /// roster the sender has agreed to.
-fn normalized(mut answer: Answer) -> Answer {
-    match &mut answer.said {
-        Said::Refused { why, .. } if !matches!(why, Refusal::LeavesOut(_)) => {
+fn normalized(mut answer: ResponseMessage) -> ResponseMessage {
+    match &mut answer.body {
+        ResponseBody::Refused { why, .. } if !matches!(why, Refusal::LeavesOut(_)) => {
             *why = Refusal::Outdated { round: 0 }
         }
-        Said::NoGroup { round, agreed: Some(cluster) } => {
+        ResponseBody::NoGroup { round, agreed: Some(cluster) } => {
             *round = 0;
             *cluster = "another".parse().unwrap_or_else(|_| panic!("invalid cluster id"));
         }
@@ -290,20 +297,25 @@ fn normalized(mut answer: Answer) -> Answer {
     answer
 }
 
-fn arrival(message: &Message) -> Event {
+fn event_for(message: &Message) -> Event {
     let from = name(message.from);
     match message.body.clone() {
-        Body::Ask(ask) => Event::Asked(ask),
-        Body::Answer(answer) => Event::Answered { to: from, answer },
-        Body::Contact(cluster) => Event::Contacted { cluster, from },
+        Body::Request(request) => Event::Request(request),
+        Body::Answer(answer) => Event::Response { to: from, response: answer },
+        Body::Contact(cluster) => Event::RaftMessage { cluster, from },
         Body::Joined(cluster) => Event::Joined { cluster },
     }
 }
 
-fn former(scenario: &Scenario, host: HostIndex, disk: u8, record: &Record) -> Former {
+fn new_machine(scenario: &Scenario, host: HostIndex, disk: u8, record: &Record) -> FormingMachine {
     let expected = NonZeroUsize::new(scenario.expected).unwrap_or(NonZeroUsize::MIN);
-    let patience = (scenario.earlier & (1 << host) == 0).then_some(HEAD_START);
-    let options =
-        Options { expected, retry: RETRY, head_start: HEAD_START, patience, together: scenario.together };
-    Former::new(identity(host, disk), options, record.clone(), Timestamp(0)).timeless()
+    let peer_timeout = (scenario.legacy_agents & (1 << host) == 0).then_some(HEAD_START);
+    let options = Options {
+        expected,
+        retry: RETRY,
+        head_start: HEAD_START,
+        peer_timeout,
+        launch_window: scenario.launch_window,
+    };
+    FormingMachine::new(identity(host, disk), options, record.clone(), Timestamp(0)).without_timestamps()
 }

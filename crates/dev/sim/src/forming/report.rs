@@ -2,7 +2,7 @@
 
 use super::trace::Step;
 
-pub(super) struct Explored {
+pub(super) struct Exploration {
     pub(super) states: usize,
     /// The number of events to the deepest state.
     pub(super) depth: usize,
@@ -15,9 +15,9 @@ pub(super) enum StopReason {
     /// All states were visited.
     Exhausted,
     /// All states were visited, except those with rosters of later rounds.
-    Rounds,
+    RoundLimit,
     /// The state limit was reached.
-    Limit,
+    StateLimit,
     /// Only random walks were run.
     Sampled,
 }
@@ -28,16 +28,16 @@ pub(super) struct Counterexample {
     pub(super) steps: Vec<Step>,
 }
 
-impl Explored {
-    pub(super) fn extent(&self) -> String {
-        let how = match (&self.counterexample, self.stop_reason) {
+impl Exploration {
+    pub(super) fn summary(&self) -> String {
+        let suffix = match (&self.counterexample, self.stop_reason) {
             (Some(_), _) => "",
             (None, StopReason::Exhausted) => ", exhaustive",
-            (None, StopReason::Rounds) => ", exhaustive up to the round limit",
-            (None, StopReason::Limit) => ", stopped at the state limit",
+            (None, StopReason::RoundLimit) => ", exhaustive up to the round limit",
+            (None, StopReason::StateLimit) => ", stopped at the state limit",
             (None, StopReason::Sampled) => ", random walks",
         };
-        format!("{} states, up to {} events{how}", self.states, self.depth)
+        format!("{} states, up to {} events{suffix}", self.states, self.depth)
     }
 
     /// The counterexample, with a line for each event. Empty if there is none.

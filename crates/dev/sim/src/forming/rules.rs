@@ -1,15 +1,18 @@
-//! For each rule of forming, a scenario in which two groups form without it.
+//! For each safety rule of cluster forming, a scenario in which two groups form if a mutant disables that rule.
+//!
+//! Sets of hosts are bit masks. In the descriptions, a "list" is the inventory's list of hosts, and to "set a host
+//! aside" is to bootstrap the cluster without it.
 
-use super::scenario::{BASE, Lists, Scenario, any, at};
+use super::scenario::{BASE, Lists, Scenario, at, on_any_host};
 
-const AGREED: Scenario = Scenario { begun: Some((0b111, 0b111)), ..BASE };
+const AGREED: Scenario = Scenario { initial_roster: Some((0b111, 0b111)), ..BASE };
 
-const SET_ASIDE: Scenario = Scenario {
+const HOST_EXCLUDED: Scenario = Scenario {
     description: "all have agreed; one host crashes, one is terminated, which an operator sets aside",
     lists: Lists::PerHost(&[&[0b001], &[], &[]]),
     crashes: at(1, 0b001),
     terminated: at(1, 0b100),
-    set_aside: at(1, 0b001),
+    exclusions: at(1, 0b001),
     ..AGREED
 };
 
@@ -21,7 +24,7 @@ pub(super) const RULES: &[Scenario] = &[
         description: "complete lists, an operator sets a terminated host aside",
         lists: Lists::Complete,
         terminated: at(1, 0b100),
-        set_aside: any(1),
+        exclusions: on_any_host(1),
         ..BASE
     },
     Scenario {
@@ -51,7 +54,7 @@ pub(super) const RULES: &[Scenario] = &[
         description: "2 of 3 hosts expected, the last launched later, complete lists, the oldest has a group, alone",
         lists: Lists::Complete,
         formed: 0b001,
-        together: Some(1),
+        launch_window: Some(1),
         ..BASE
     },
     Scenario { name: "forming-unanimous", description: "any lists", ..BASE },
@@ -77,19 +80,19 @@ pub(super) const RULES: &[Scenario] = &[
         ..AGREED
     },
     Scenario { name: "forming-group-is-final", description: "any lists", ..BASE },
-    Scenario { name: "forming-withdrawn-by-all", ..SET_ASIDE },
+    Scenario { name: "forming-withdrawn-by-all", ..HOST_EXCLUDED },
     Scenario {
         name: "forming-withdrawn-for-good",
         description: "h1 has agreed to h1 h2, whom it proposed; h2 is given h2 h3; h1 crashes once and h2 twice",
         lists: Lists::PerHost(&[&[], &[0b110], &[]]),
-        begun: Some((0b011, 0b001)),
+        initial_roster: Some((0b011, 0b001)),
         // Wait for every host: late joins are irrelevant here, and add many states.
-        earlier: 0b111,
+        legacy_agents: 0b111,
         crashes: at(3, 0b011),
-        limit: 300_000,
+        max_states: 300_000,
         ..BASE
     },
-    Scenario { name: "forming-gone-unheard", ..SET_ASIDE },
+    Scenario { name: "forming-gone-unheard", ..HOST_EXCLUDED },
     Scenario {
         name: "forming-same-state",
         description: "all have agreed, one is terminated, which an operator sets aside; one host crashes, one loses its disk",
@@ -97,7 +100,7 @@ pub(super) const RULES: &[Scenario] = &[
         crashes: at(1, 0b001),
         disk_losses: at(1, 0b010),
         dead: 0b100,
-        set_aside: at(1, 0b001),
+        exclusions: at(1, 0b001),
         ..AGREED
     },
 ];

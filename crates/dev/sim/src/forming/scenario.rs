@@ -6,19 +6,20 @@ pub(super) struct Scenario {
     /// A description for the output.
     pub(super) description: &'static str,
     pub(super) hosts: usize,
+    /// The value of `bootstrap_expect`.
     pub(super) expected: usize,
-    /// For each host, the hosts that its lists can show.
+    /// The host lists that the inventory can return to each host.
     pub(super) lists: Lists,
-    /// An initial roster of round 1, proposed by its first host: its hosts, and those that have already agreed.
-    pub(super) begun: Option<(u8, u8)>,
+    /// A roster that its first host has already proposed in round 1, as (its hosts, the hosts that have agreed to it).
+    pub(super) initial_roster: Option<(u8, u8)>,
     /// Hosts that have already formed a group. All others are new.
     pub(super) formed: u8,
     /// Hosts that are listed but never start.
     pub(super) absent: u8,
     /// Hosts whose agents wait for every host, as in earlier releases.
-    pub(super) earlier: u8,
+    pub(super) legacy_agents: u8,
     /// Hosts count as launched together if their indexes differ by at most this.
-    pub(super) together: Option<u64>,
+    pub(super) launch_window: Option<u64>,
     /// Crashes, before or after any effect.
     pub(super) crashes: Faults,
     /// State directories that are emptied.
@@ -29,18 +30,18 @@ pub(super) struct Scenario {
     pub(super) terminated: Faults,
     /// Failures to initialise a group.
     pub(super) failures: Faults,
-    /// Hosts on which an operator sets a terminated host aside.
-    pub(super) set_aside: Faults,
+    /// Hosts on which an operator bootstraps the cluster without a terminated host.
+    pub(super) exclusions: Faults,
     /// Rosters of later rounds are not explored.
-    pub(super) rounds: u64,
+    pub(super) max_rounds: u64,
     /// The default limit on states.
-    pub(super) limit: usize,
+    pub(super) max_states: usize,
     /// Runs only with `--full`.
     pub(super) is_long: bool,
     /// A documented limit: two groups are expected to form.
-    pub(super) is_limit: bool,
-    /// A mutant has disabled a rule. Only two groups count as a violation, and any message can matter.
-    pub(super) is_planted: bool,
+    pub(super) expects_split: bool,
+    /// A mutant has disabled a rule. Liveness is not checked, and no message is pruned as stale.
+    pub(super) is_mutant: bool,
 }
 
 /// The host lists that the inventory can return.
@@ -57,18 +58,19 @@ pub(super) enum Lists {
 /// The budget for one kind of fault.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Faults {
-    /// The maximum per history.
+    /// The maximum number of these faults in one trace.
     pub(super) count: u8,
-    /// The hosts on which it can occur.
+    /// The hosts on which the fault can occur.
     pub(super) at: u8,
 }
 
 const NONE: Faults = Faults { count: 0, at: 0 };
 
-pub(super) const fn any(count: u8) -> Faults {
+pub(super) const fn on_any_host(count: u8) -> Faults {
     Faults { count, at: 0xff }
 }
 
+/// At most `count` faults, on the hosts in the bit mask `at`.
 pub(super) const fn at(count: u8, at: u8) -> Faults {
     Faults { count, at }
 }
@@ -79,22 +81,22 @@ pub(super) const BASE: Scenario = Scenario {
     hosts: 3,
     expected: 2,
     lists: Lists::Any,
-    begun: None,
+    initial_roster: None,
     formed: 0,
     absent: 0,
-    earlier: 0,
-    together: None,
+    legacy_agents: 0,
+    launch_window: None,
     crashes: NONE,
     disk_losses: NONE,
     dead: 0,
     terminated: NONE,
     failures: NONE,
-    set_aside: NONE,
-    rounds: 2,
-    limit: 100_000,
+    exclusions: NONE,
+    max_rounds: 2,
+    max_states: 100_000,
     is_long: false,
-    is_limit: false,
-    is_planted: false,
+    expects_split: false,
+    is_mutant: false,
 };
 
 /// Scenarios in which exactly one group must form.
@@ -103,8 +105,8 @@ pub(super) const SAFE: &[Scenario] = &[
         name: "two",
         description: "2 of 2 hosts expected, any lists, 2 crashes, 1 failed initialisation",
         hosts: 2,
-        crashes: any(2),
-        failures: any(1),
+        crashes: on_any_host(2),
+        failures: on_any_host(1),
         ..BASE
     },
     Scenario {
@@ -112,8 +114,8 @@ pub(super) const SAFE: &[Scenario] = &[
         description: "3 of 3 hosts expected, complete lists, no crash, one round",
         expected: 3,
         lists: Lists::Complete,
-        rounds: 1,
-        limit: 1_000_000,
+        max_rounds: 1,
+        max_states: 1_000_000,
         ..BASE
     },
     Scenario {
@@ -121,17 +123,17 @@ pub(super) const SAFE: &[Scenario] = &[
         description: "3 of 3 hosts expected, complete lists, 2 crashes, 1 failed initialisation",
         expected: 3,
         lists: Lists::Complete,
-        crashes: any(2),
-        failures: any(1),
+        crashes: on_any_host(2),
+        failures: on_any_host(1),
         ..BASE
     },
     Scenario { name: "lists", description: "2 of 3 hosts expected, any lists, no crash", ..BASE },
     Scenario {
         name: "agreed",
         description: "2 of 3 hosts expected, all have agreed, any lists, 1 crash, 1 host terminated",
-        begun: Some((0b111, 0b111)),
-        crashes: any(1),
-        terminated: any(1),
+        initial_roster: Some((0b111, 0b111)),
+        crashes: on_any_host(1),
+        terminated: on_any_host(1),
         ..BASE
     },
     Scenario {
@@ -149,9 +151,9 @@ pub(super) const SAFE: &[Scenario] = &[
         hosts: 4,
         expected: 3,
         lists: Lists::Complete,
-        begun: Some((0b1111, 0b1111)),
-        crashes: any(1),
-        terminated: any(1),
+        initial_roster: Some((0b1111, 0b1111)),
+        crashes: on_any_host(1),
+        terminated: on_any_host(1),
         ..BASE
     },
     Scenario {
@@ -169,9 +171,9 @@ pub(super) const SAFE: &[Scenario] = &[
         hosts: 5,
         expected: 3,
         lists: Lists::Complete,
-        begun: Some((0b1_1111, 0b1_1111)),
-        crashes: any(1),
-        terminated: any(1),
+        initial_roster: Some((0b1_1111, 0b1_1111)),
+        crashes: on_any_host(1),
+        terminated: on_any_host(1),
         ..BASE
     },
     Scenario {
@@ -179,15 +181,15 @@ pub(super) const SAFE: &[Scenario] = &[
         description: "3 of 3 hosts expected, complete lists, 1 host loses its disk",
         expected: 3,
         lists: Lists::Complete,
-        disk_losses: any(1),
+        disk_losses: on_any_host(1),
         ..BASE
     },
     Scenario {
         name: "absent",
         description: "2 of 3 hosts expected, any lists, one never starts, 1 crash",
         absent: 0b100,
-        crashes: any(1),
-        limit: 200_000,
+        crashes: on_any_host(1),
+        max_states: 200_000,
         ..BASE
     },
     Scenario {
@@ -197,7 +199,7 @@ pub(super) const SAFE: &[Scenario] = &[
         expected: 3,
         lists: Lists::Complete,
         absent: 0b0010,
-        crashes: any(1),
+        crashes: on_any_host(1),
         ..BASE
     },
     Scenario {
@@ -216,14 +218,14 @@ pub(super) const SAFE: &[Scenario] = &[
         expected: 3,
         lists: Lists::Complete,
         absent: 0b0001,
-        together: Some(3),
-        crashes: any(1),
+        launch_window: Some(3),
+        crashes: on_any_host(1),
         ..BASE
     },
     Scenario {
         name: "mixed",
         description: "2 of 3 hosts expected, any lists, the agent of one is of an earlier release",
-        earlier: 0b010,
+        legacy_agents: 0b010,
         ..BASE
     },
     Scenario {
@@ -240,7 +242,7 @@ pub(super) const SAFE: &[Scenario] = &[
         description: "2 of 3 hosts expected, the last launched later, complete lists, the oldest has a group, alone, and does not answer",
         lists: Lists::Complete,
         formed: 0b001,
-        together: Some(1),
+        launch_window: Some(1),
         ..BASE
     },
 ];
@@ -253,7 +255,7 @@ pub(super) const LIMITS: &[Scenario] = &[
         hosts: 2,
         expected: 1,
         lists: Lists::PerHost(&[&[0b01], &[0b10]]),
-        is_limit: true,
+        expects_split: true,
         ..BASE
     },
     Scenario {
@@ -261,7 +263,7 @@ pub(super) const LIMITS: &[Scenario] = &[
         description: "2 of 3 hosts expected, two lists with one host in common, which agrees and loses its disk",
         lists: Lists::PerHost(&[&[0b101], &[0b110], &[]]),
         disk_losses: at(1, 0b100),
-        is_limit: true,
+        expects_split: true,
         ..BASE
     },
     Scenario {
@@ -269,8 +271,8 @@ pub(super) const LIMITS: &[Scenario] = &[
         description: "2 of 3 hosts expected, two operators set a terminated host aside on two hosts that do not know each other",
         lists: Lists::PerHost(&[&[0b101], &[0b110], &[]]),
         terminated: at(1, 0b100),
-        set_aside: at(2, 0b011),
-        is_limit: true,
+        exclusions: at(2, 0b011),
+        expects_split: true,
         ..BASE
     },
     Scenario {
@@ -278,8 +280,8 @@ pub(super) const LIMITS: &[Scenario] = &[
         description: "2 of 3 hosts expected, all launched together, complete lists, the oldest has a group, alone, and does not answer",
         lists: Lists::Complete,
         formed: 0b001,
-        together: Some(2),
-        is_limit: true,
+        launch_window: Some(2),
+        expects_split: true,
         ..BASE
     },
     Scenario {
@@ -288,7 +290,7 @@ pub(super) const LIMITS: &[Scenario] = &[
         lists: Lists::Complete,
         formed: 0b011,
         disk_losses: at(1, 0b001),
-        is_limit: true,
+        expects_split: true,
         ..BASE
     },
 ];
@@ -300,9 +302,9 @@ pub(super) const WALKS: &[Scenario] = &[
         description: "3 of 4 hosts expected, any lists, 2 crashes, 1 host terminated, 1 failed initialisation",
         hosts: 4,
         expected: 3,
-        crashes: any(2),
-        terminated: any(1),
-        failures: any(1),
+        crashes: on_any_host(2),
+        terminated: on_any_host(1),
+        failures: on_any_host(1),
         ..BASE
     },
     Scenario {
@@ -310,9 +312,9 @@ pub(super) const WALKS: &[Scenario] = &[
         description: "3 of 5 hosts expected, any lists, 2 crashes, 1 host terminated, 1 failed initialisation",
         hosts: 5,
         expected: 3,
-        crashes: any(2),
-        terminated: any(1),
-        failures: any(1),
+        crashes: on_any_host(2),
+        terminated: on_any_host(1),
+        failures: on_any_host(1),
         ..BASE
     },
 ];

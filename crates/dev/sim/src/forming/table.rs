@@ -8,7 +8,7 @@ use std::{
 
 use model::{
     ClusterId,
-    forming::{Answer, FormingState, Said},
+    forming::{FormingState, ResponseBody, ResponseMessage},
 };
 
 use super::{
@@ -30,20 +30,20 @@ pub(super) struct Transition {
 /// Cached properties of a host state.
 #[derive(Debug, Clone)]
 pub(super) struct Summary {
-    /// The group that it is in, or that is on its disk.
+    /// The group that the host is a member of, or has initialised on its disk.
     pub(super) group: Option<u32>,
-    pub(super) is_in_two: bool,
-    /// The groups that it was ever a voter of, and how many voters each has.
-    pub(super) voted: Vec<(u32, usize)>,
+    pub(super) is_in_two_groups: bool,
+    /// The groups in which the host was ever a voter, each with its number of voters.
+    pub(super) voter_groups: Vec<(u32, usize)>,
     pub(super) is_terminated: bool,
-    /// It is in a group. Only the loss of its disk changes that.
+    /// The host is a member of a group. Only the loss of its disk changes that.
     pub(super) is_member: bool,
     /// A group is being started.
-    pub(super) is_running: bool,
+    pub(super) is_starting: bool,
     pub(super) round: u64,
 }
 
-/// One multiplication mixes integer keys well enough.
+/// A cheap hasher for integer keys, which one multiplication mixes well enough.
 #[derive(Default)]
 pub(super) struct FastHasher(u64);
 
@@ -120,15 +120,15 @@ impl Table {
         self.receivers[id as usize]
     }
 
-    /// The group that admits the receiver.
+    /// For a `Joined` message, the group that admits its receiver.
     pub(super) fn joins(&self, id: MessageId) -> Option<u32> {
         self.joins[id as usize]
     }
 
     /// The possible outcomes of an input: first without a crash, then with a crash after each effect.
-    pub(super) fn after(&mut self, id: NodeId, input: Input) -> Rc<[Transition]> {
-        if let Some(known) = self.transitions.get(&(id, input)) {
-            return known.clone();
+    pub(super) fn transitions(&mut self, id: NodeId, input: Input) -> Rc<[Transition]> {
+        if let Some(cached) = self.transitions.get(&(id, input)) {
+            return cached.clone();
         }
         let node = self.nodes[id as usize].clone();
         let message = match input {
@@ -137,13 +137,14 @@ impl Table {
         };
         let outcomes = match node.is_terminated {
             true => Vec::new(),
-            false => node.after(&self.scenario, input, message.as_deref()),
+            false => node.outcomes(&self.scenario, input, message.as_deref()),
         };
         let mut transitions: Vec<Transition> = Vec::new();
         for outcome in outcomes {
-            let after = self.intern_outcome(outcome);
-            if !transitions.iter().any(|other| other.node == after.node && other.sent == after.sent) {
-                transitions.push(after);
+            let transition = self.intern_outcome(outcome);
+            if !transitions.iter().any(|other| other.node == transition.node && other.sent == transition.sent)
+            {
+                transitions.push(transition);
             }
         }
         let transitions: Rc<[Transition]> = transitions.into();
@@ -153,24 +154,26 @@ impl Table {
 
     /// Whether a message can no longer affect its receiver, because it concerns a roster that the host has left.
     pub(super) fn is_stale(&mut self, id: NodeId, message: MessageId) -> bool {
-        if let Some(known) = self.stale.get(&(id, message)) {
-            return *known;
+        if let Some(cached) = self.stale.get(&(id, message)) {
+            return *cached;
         }
         let node = &self.nodes[id as usize];
         let body = &self.messages[message as usize].body;
         let is_stale = match body {
-            _ if self.scenario.is_planted
+            _ if self.scenario.is_mutant
                 || self.scenario.disk_losses.count > 0
-                || node.stored != *node.former.record() =>
+                || node.stored != *node.machine.record() =>
             {
                 false
             }
-            Body::Answer(Answer { said, gone, .. }) => match said {
-                Said::Agreed { cluster } | Said::Refused { cluster, .. } | Said::Withdrawn { cluster } => {
-                    node.stored.bound().is_none_or(|roster| roster.cluster != *cluster)
+            Body::Answer(ResponseMessage { body: answer, gone, .. }) => match answer {
+                ResponseBody::Agreed { cluster }
+                | ResponseBody::Refused { cluster, .. }
+                | ResponseBody::Withdrawn { cluster } => {
+                    node.stored.bound_roster().is_none_or(|roster| roster.cluster != *cluster)
                         && gone.keys().all(|host| node.stored.gone.contains_key(host))
                 }
-                Said::NoGroup { .. } | Said::Group { .. } => false,
+                ResponseBody::NoGroup { .. } | ResponseBody::Group { .. } => false,
             },
             _ => false,
         };
@@ -191,22 +194,24 @@ impl Table {
         let id = NodeId::try_from(self.nodes.len()).unwrap_or(NodeId::MAX);
         let groups: Vec<ClusterId> = node.groups().into_iter().cloned().collect();
         let group = groups.first().map(|cluster| self.intern_cluster(cluster));
-        let voted: Vec<(ClusterId, usize)> = node
-            .voted()
+        let voter_groups: Vec<(ClusterId, usize)> = node
+            .voter_groups()
             .into_iter()
             .map(|roster| (roster.cluster.clone(), roster.voters().count()))
             .collect();
-        let voted =
-            voted.into_iter().map(|(cluster, voters)| (self.intern_cluster(&cluster), voters)).collect();
+        let voter_groups = voter_groups
+            .into_iter()
+            .map(|(cluster, voters)| (self.intern_cluster(&cluster), voters))
+            .collect();
         self.summary.push(Summary {
-            voted,
+            voter_groups,
             group: group.filter(|_| !node.is_terminated),
-            is_in_two: !node.is_terminated && groups.len() > 1,
+            is_in_two_groups: !node.is_terminated && groups.len() > 1,
             is_terminated: node.is_terminated,
-            is_member: matches!(node.stored.standing, FormingState::Member { .. })
-                && node.stored == *node.former.record(),
-            is_running: node.running.is_some(),
-            round: node.former.record().round,
+            is_member: matches!(node.stored.state, FormingState::Member { .. })
+                && node.stored == *node.machine.record(),
+            is_starting: node.starting.is_some(),
+            round: node.machine.record().round,
         });
         let node = Rc::new(node);
         self.nodes.push(node.clone());

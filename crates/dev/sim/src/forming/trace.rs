@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fmt};
 
 use model::{
     ClusterId,
-    forming::{FormingState, Question, Refusal, Roster, Said},
+    forming::{FormingState, Refusal, RequestBody, ResponseBody, Roster},
 };
 
 use super::{
@@ -25,29 +25,29 @@ impl fmt::Display for Step {
 /// Names rosters A, B, and so on, in order of appearance.
 #[derive(Default)]
 struct Names {
-    seen: BTreeMap<ClusterId, char>,
+    letters: BTreeMap<ClusterId, char>,
 }
 
 /// Replays a path and describes each step. Answers that do not change their sender are omitted.
 pub(super) fn describe(search: &mut Search, path: &[Action]) -> Vec<Step> {
-    let mut state = search.first();
+    let mut state = search.initial_state();
     let mut names = Names::default();
     let mut steps = Vec::new();
-    let first = search.table.node(state.nodes[0]).former.record();
-    if let Some(roster) = first.bound() {
+    let first = search.table.node(state.nodes[0]).machine.record();
+    if let Some(roster) = first.bound_roster() {
         names.roster(roster);
     }
     for action in path {
         let host = usize::from(action.host);
         let before = search.table.node(state.nodes[host]).clone();
-        let what = match action.input {
+        let description = match action.input {
             Input::Deliver(message) => describe_message(search.table.message(message), &mut names),
             other => describe_input(&before, other, &mut names),
         };
         let Some(successor) = search.successor(&state, *action) else { break };
         state = successor;
         let after = search.table.node(state.nodes[host]);
-        let mut text = format!("{} {what}", name(host));
+        let mut text = format!("{} {description}", name(host));
         if let Some(state_change) = state_change(&before, after, &mut names) {
             text.push_str(&format!(", and {state_change}"));
         }
@@ -64,11 +64,11 @@ fn describe_input(node: &Node, input: Input, names: &mut Names) -> String {
     match input {
         Input::Deliver(_) => String::new(),
         Input::Timeout => "times out".into(),
-        Input::Listed { shown, dead: 0 } => format!("discovers {}", text(shown)),
-        Input::Listed { shown, dead } => {
-            format!("discovers {} (terminated: {})", text(shown & !dead), text(dead))
+        Input::Listed { listed, dead: 0 } => format!("discovers {}", text(listed)),
+        Input::Listed { listed, dead } => {
+            format!("discovers {} (terminated: {})", text(listed & !dead), text(dead))
         }
-        Input::Started => match &node.running {
+        Input::Started => match &node.starting {
             Some(roster) => format!("STARTS THE GROUP of {}", names.roster(roster)),
             None => "starts nothing".into(),
         },
@@ -76,30 +76,38 @@ fn describe_input(node: &Node, input: Input, names: &mut Names) -> String {
         Input::Crash => "crashes, and starts again".into(),
         Input::DiskLost => "starts again with an empty disk".into(),
         Input::Terminated => "is terminated".into(),
-        Input::SetAside(host) => format!("is bootstrapped by an operator without {}", name(host)),
+        Input::Exclude(host) => format!("is bootstrapped by an operator without {}", name(host)),
     }
 }
 
 fn describe_message(message: &Message, names: &mut Names) -> String {
     let from = name(message.from);
     match &message.body {
-        Body::Ask(ask) => match &ask.question {
-            Question::Group => format!("is asked by {from} for a group"),
-            Question::Agree(roster) => format!("is asked by {from} to agree to {}", names.roster(roster)),
-            Question::Withdraw { cluster, .. } => {
+        Body::Request(request) => match &request.question {
+            RequestBody::Group => format!("is asked by {from} for a group"),
+            RequestBody::Agree(roster) => format!("is asked by {from} to agree to {}", names.roster(roster)),
+            RequestBody::Withdraw { cluster, .. } => {
                 format!("is asked by {from} to withdraw from {}", names.cluster(cluster))
             }
         },
-        Body::Answer(answer) => match &answer.said {
-            Said::NoGroup { agreed: None, .. } => format!("learns that {from} has no group"),
-            Said::NoGroup { agreed: Some(_), .. } => format!("learns that {from} has no group but is bound"),
-            Said::Group { cluster } => format!("learns that {from} has the group {}", names.cluster(cluster)),
-            Said::Agreed { cluster } => format!("learns that {from} agrees to {}", names.cluster(cluster)),
-            Said::Refused { cluster, why: why @ Refusal::LeavesOut(_) } => {
+        Body::Answer(answer) => match &answer.body {
+            ResponseBody::NoGroup { agreed: None, .. } => format!("learns that {from} has no group"),
+            ResponseBody::NoGroup { agreed: Some(_), .. } => {
+                format!("learns that {from} has no group but is bound")
+            }
+            ResponseBody::Group { cluster } => {
+                format!("learns that {from} has the group {}", names.cluster(cluster))
+            }
+            ResponseBody::Agreed { cluster } => {
+                format!("learns that {from} agrees to {}", names.cluster(cluster))
+            }
+            ResponseBody::Refused { cluster, why: why @ Refusal::LeavesOut(_) } => {
                 format!("learns that {from} refuses {}: {why}", names.cluster(cluster))
             }
-            Said::Refused { cluster, .. } => format!("learns that {from} refuses {}", names.cluster(cluster)),
-            Said::Withdrawn { cluster } => {
+            ResponseBody::Refused { cluster, .. } => {
+                format!("learns that {from} refuses {}", names.cluster(cluster))
+            }
+            ResponseBody::Withdrawn { cluster } => {
                 format!("learns that {from} has withdrawn from {}", names.cluster(cluster))
             }
         },
@@ -112,8 +120,8 @@ fn describe_message(message: &Message, names: &mut Names) -> String {
 
 /// Describes a change of the host's forming state.
 fn state_change(before: &Node, after: &Node, names: &mut Names) -> Option<String> {
-    let old = &before.former.record().standing;
-    let new = &after.former.record().standing;
+    let old = &before.machine.record().state;
+    let new = &after.machine.record().state;
     if old == new || after.is_terminated {
         return None;
     }
@@ -130,12 +138,12 @@ fn state_change(before: &Node, after: &Node, names: &mut Names) -> Option<String
 
 impl Names {
     fn cluster(&mut self, cluster: &ClusterId) -> String {
-        let next = char::from(b'A' + u8::try_from(self.seen.len().min(25)).unwrap_or_default());
-        self.seen.entry(cluster.clone()).or_insert(next).to_string()
+        let next = char::from(b'A' + u8::try_from(self.letters.len().min(25)).unwrap_or_default());
+        self.letters.entry(cluster.clone()).or_insert(next).to_string()
     }
 
     fn roster(&mut self, roster: &Roster) -> String {
-        let hosts: Vec<&str> = roster.seats.iter().map(|seat| seat.identity.host.as_str()).collect();
+        let hosts: Vec<&str> = roster.members.iter().map(|entry| entry.identity.host.as_str()).collect();
         format!("{} ({})", self.cluster(&roster.cluster), hosts.join(" "))
     }
 }

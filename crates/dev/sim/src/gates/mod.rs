@@ -1,6 +1,6 @@
-//! The additions of `--gates` to both worlds: gated policies, windows, alarms, operators and checks.
+//! `--gates` adds gated policies, windows, alarms, operators and checks to the service and system simulations.
 //!
-//! All of it draws from its own streams, so a seed without `--gates` keeps its scenario.
+//! They use separate random streams, so a seed without `--gates` keeps its scenario.
 
 mod checks;
 mod operators;
@@ -39,7 +39,7 @@ pub(crate) struct Gates {
 /// The moment at which a leader plans. Windows and alarms are checked as of then, because a plan may be committed much
 /// later.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Moment {
+pub(crate) struct PlanTime {
     pub(crate) term: u64,
     pub(crate) at: SimTime,
     /// The last entry that the leader knew.
@@ -48,7 +48,7 @@ pub(crate) struct Moment {
 
 /// A leader that has just planned.
 pub(crate) struct Planning<'a> {
-    pub(crate) moment: Moment,
+    pub(crate) moment: PlanTime,
     pub(crate) clock: Clock,
     pub(crate) sightings: &'a Sightings,
 }
@@ -79,7 +79,7 @@ labels! {
 /// With at least this many seeds, a coverage gap is a failure.
 pub(crate) const MIN_SEEDS: u64 = 500;
 
-/// The required coverage, in both worlds.
+/// The required coverage, in both simulations.
 pub(crate) const NAMES: Names = &[
     (Group::Gate, WAITS),
     (Group::Gate, &["passed start", "passed wave", "passed done", "gated downtime", "gated rollback"]),

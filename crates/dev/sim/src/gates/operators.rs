@@ -3,8 +3,8 @@
 use model::{
     Policy, Release, ServiceName,
     advice::Remedy,
-    fleet::{Act, Ban, Caller, Fleet, Operator, PushOptions, Request, Revert, Rights, Service},
-    planner::{GateWait, Hold, Why},
+    fleet::{Ban, Caller, Fleet, Mutation, Operator, PushOptions, Request, Revert, Rights, Service},
+    planner::{GateWait, Hold, HoldReason},
     policy::FREEZE,
 };
 
@@ -16,7 +16,7 @@ const REASON: &str = "an incident";
 /// An operator action that concerns gates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// Do what the holds ask for.
+    /// Apply the remedies of the current holds.
     FollowHolds,
     /// Approve any gate, as anyone.
     Approve,
@@ -29,7 +29,7 @@ pub(crate) enum Action {
     DropGates,
     /// Send any kind of rollback.
     RollBack,
-    /// Push the release of an earlier rollout again.
+    /// Push the release of an earlier rollout again, as a retried CI job would.
     RetryJob,
     Pause,
     /// Ban an approver, or lift that ban.
@@ -49,21 +49,22 @@ pub(crate) fn is_manual(reason: &str) -> bool {
     reason.ends_with(REASON)
 }
 
-/// The acts that carry out a remedy. The approvers never push, and the last two are never banned.
-pub(super) fn carry_out(remedy: &Remedy) -> Vec<Act> {
-    let ask = |service: &ServiceName, who, request| Act::Ask {
+/// The mutations that carry out a remedy. The three approvers never push, and "dan" and "eve" are never banned, so two
+/// approvals always count.
+pub(super) fn remedy_mutations(remedy: &Remedy) -> Vec<Mutation> {
+    let request_as = |service: &ServiceName, name, request| Mutation::Request {
         service: service.clone(),
-        by: operator(who),
+        by: operator(name),
         request,
     };
     match remedy {
-        Remedy::Contract(service) => vec![ask(service, "ann", Request::Contract)],
-        Remedy::Thaw => vec![Act::Thaw { by: operator("ann") }],
+        Remedy::Contract(service) => vec![request_as(service, "ann", Request::Contract)],
+        Remedy::Thaw => vec![Mutation::Thaw { by: operator("ann") }],
         Remedy::Approve(rollout, service) => ["cat", "dan", "eve"]
-            .map(|who| ask(service, who, Request::Approve { rollout: *rollout, gate: None }))
+            .map(|name| request_as(service, name, Request::Approve { rollout: *rollout, gate: None }))
             .into(),
         Remedy::OpenGate(gate, rollout, service) => {
-            vec![ask(service, "ann", Request::OpenGate { rollout: *rollout, gate: gate.clone() })]
+            vec![request_as(service, "ann", Request::OpenGate { rollout: *rollout, gate: gate.clone() })]
         }
         _ => Vec::new(),
     }
@@ -73,18 +74,18 @@ fn lacks_comparison(wait: &GateWait) -> bool {
     matches!(wait, GateWait::Unknown { reason, .. } if reason.contains("no unchanged host"))
 }
 
-/// The first remedy of each gate that needs a person. Alarms that can be read are left alone, as they must stop holding
-/// when they are quiet.
-fn remedies(holds: &[Hold]) -> Vec<Act> {
+/// The first remedy of each gate hold that needs an operator. An alarm that can be read is not overridden, because its
+/// hold must end by itself once the alarm is quiet.
+fn remedies(holds: &[Hold]) -> Vec<Mutation> {
     let is_due = |hold: &&Hold| match &hold.why {
-        Why::Gate { wait } if lacks_comparison(wait) => hold.needs_person,
-        Why::Gate { wait } => {
+        HoldReason::Gate { wait } if lacks_comparison(wait) => hold.needs_person,
+        HoldReason::Gate { wait } => {
             hold.needs_person && !matches!(wait, GateWait::Firing { .. } | GateWait::Unknown { .. })
         }
         _ => false,
     };
     let due = holds.iter().filter(is_due);
-    due.filter_map(|hold| hold.ends_when().remedies().next().map(carry_out)).flatten().collect()
+    due.filter_map(|hold| hold.ends_when().remedies().next().map(remedy_mutations)).flatten().collect()
 }
 
 impl Action {
@@ -112,8 +113,8 @@ impl Action {
         }
     }
 
-    /// Its acts in this state. `seed` chooses the service, the gate and the person.
-    pub(crate) fn acts(self, seed: u64, fleet: &Fleet, holds: &[Hold]) -> Vec<Act> {
+    /// The action's mutations in this state. `seed` chooses the service, the gate and the person.
+    pub(crate) fn mutations(self, seed: u64, fleet: &Fleet, holds: &[Hold]) -> Vec<Mutation> {
         let mut rng = Rng::new(seed, 0);
         let Some((name, service)) = fleet.services.iter().nth(rng.index(fleet.services.len())) else {
             return Vec::new();
@@ -125,8 +126,8 @@ impl Action {
         let gate = random_gate(&mut rng, service);
         let request = match self {
             Self::FollowHolds => return remedies(holds),
-            Self::Freeze => return vec![Act::Freeze { by }],
-            Self::Thaw => return vec![Act::Thaw { by }],
+            Self::Freeze => return vec![Mutation::Freeze { by }],
+            Self::Thaw => return vec![Mutation::Thaw { by }],
             Self::Approve => {
                 by.caller.take_if(|_| rng.one_in(5));
                 // A self-reported name must not count as a different approver.
@@ -145,9 +146,13 @@ impl Action {
             Self::Pause => Some(Request::Pause),
             Self::Ban => {
                 let ban = Ban::Person(["bob", "cat"][rng.index(2)].into());
-                return vec![if rng.one_in(4) { Act::LiftBan { ban, by } } else { Act::Ban { ban, by } }];
+                return vec![if rng.one_in(4) {
+                    Mutation::LiftBan { ban, by }
+                } else {
+                    Mutation::Ban { ban, by }
+                }];
             }
-            // The first push brings the scenario's policy.
+            // The service has no policy yet. Its first push will set the scenario's policy.
             Self::AddGates if service.policy == Policy::default() => None,
             Self::AddGates => {
                 let mut policy = service.policy.clone();
@@ -164,7 +169,7 @@ impl Action {
                 release.filter(|_| service.policy.is_gated()).map(|release| push(release, policy, Vec::new()))
             }
         };
-        request.map(|request| Act::Ask { service: name.clone(), by, request }).into_iter().collect()
+        request.map(|request| Mutation::Request { service: name.clone(), by, request }).into_iter().collect()
     }
 }
 

@@ -1,4 +1,4 @@
-//! Draws gates, alarms, percentages and the order by zone.
+//! Generates random gates, alarms, percentages and host orders.
 
 use std::time::Duration;
 
@@ -9,11 +9,13 @@ use model::{
 
 use crate::Rng;
 
-/// Adds them to a policy. All policies use the same names, so a new one can redefine a gate during a rollout.
+/// Gives a policy random gates, alarms, percentages and a host order. All policies use the same gate names, so a new
+/// policy can redefine a gate during a rollout.
 pub(crate) fn add_gates(rng: &mut Rng, policy: &mut Policy) {
     policy.gates =
-        ["first", "second", "third"].iter().take(rng.index(4)).map(|name| gate(rng, name)).collect();
-    policy.alarms = ["errors", "latency"].iter().take(rng.index(3)).map(|name| alarm(rng, name)).collect();
+        ["first", "second", "third"].iter().take(rng.index(4)).map(|name| random_gate(rng, name)).collect();
+    policy.alarms =
+        ["errors", "latency"].iter().take(rng.index(3)).map(|name| random_alarm(rng, name)).collect();
     let mut percent = || rng.one_in(3).then(|| *rng.pick(&[1, 25, 34, 50, 67, 100]));
     policy.max_unavailable_percent = percent();
     policy.wave_percent = percent();
@@ -22,7 +24,7 @@ pub(crate) fn add_gates(rng: &mut Rng, policy: &mut Policy) {
     }
 }
 
-fn gate(rng: &mut Rng, name: &str) -> Gate {
+fn random_gate(rng: &mut Rng, name: &str) -> Gate {
     let approvals = *rng.pick(&[0, 0, 1, 1, 2]);
     let has_window = approvals == 0 || rng.one_in(5);
     Gate {
@@ -34,7 +36,7 @@ fn gate(rng: &mut Rng, name: &str) -> Gate {
     }
 }
 
-fn alarm(rng: &mut Rng, name: &str) -> Alarm {
+fn random_alarm(rng: &mut Rng, name: &str) -> Alarm {
     let query = if rng.one_in(4) { format!("{CHANGED} > {UNCHANGED}") } else { "errors".into() };
     Alarm {
         name: name.into(),
@@ -44,7 +46,8 @@ fn alarm(rng: &mut Rng, name: &str) -> Alarm {
     }
 }
 
-/// The model parses neither hours nor addresses, so their text is the seed of the source's behaviour.
+/// A seed that determines how a window or an alarm behaves. It is stored in place of the window's opening hours or the
+/// alarm's URL, neither of which the model parses.
 fn source_seed(rng: &mut Rng) -> String {
     rng.below(1 << 32).to_string()
 }

@@ -8,7 +8,7 @@ use model::{
     policy::{Alarm, AlarmSource, Window},
 };
 
-use super::Moment;
+use super::PlanTime;
 use crate::{Rng, SimTime, clock::Clock};
 
 /// The time between two readings of an alarm, in milliseconds.
@@ -24,15 +24,15 @@ pub(crate) struct Sources {
     /// Each leader's latest call for each alarm.
     calls: Vec<Call>,
     /// The calls whose answers have reached their leaders, oldest first.
-    answered: Vec<Call>,
+    delivered: Vec<Call>,
 }
 
 /// One reading of an alarm.
 #[derive(Clone)]
 pub(super) struct Call {
     pub(super) term: u64,
-    pub(super) asked: SimTime,
-    pub(super) answered: SimTime,
+    pub(super) sent_at: SimTime,
+    pub(super) answered_at: SimTime,
     pub(super) reading: AlarmReading,
     query: AlarmQuery,
     is_delivered: bool,
@@ -48,7 +48,7 @@ pub(super) fn window_at(window: &Window, at: SimTime) -> WindowReading {
     if rng.one_in(15) {
         return WindowReading::Unreadable { reason: "unknown zone".into() };
     }
-    // Windows are open at each multiple of this, so that those of one point always overlap.
+    // Every window is open at each multiple of this period, so several gates at one point can always be passed.
     const COMMON_PERIOD: u64 = 120_000;
     let period = COMMON_PERIOD / rng.pick(&[1, 3, 6, 12]);
     let open = rng.between(2000, period * 3 / 4);
@@ -85,20 +85,21 @@ impl Sources {
         fleet: &Fleet,
         sightings: &mut Sightings,
         clock: Clock,
-        Moment { term, at, .. }: Moment,
+        PlanTime { term, at, .. }: PlanTime,
     ) -> Option<SimTime> {
         for window in wanted_windows(fleet) {
             sightings.record_window(window, window_at(window, at), clock.read(at));
         }
-        self.calls.retain(|call| call.term != term || !call.is_delivered || at < call.asked + POLL_INTERVAL);
+        self.calls
+            .retain(|call| call.term != term || !call.is_delivered || at < call.sent_at + POLL_INTERVAL);
         for query in wanted_alarms(fleet) {
             if !self.calls.iter().any(|call| call.term == term && call.query == query) {
                 let (reading, latency) =
                     if self.faults_ended { (AlarmReading::Quiet, 0) } else { alarm_at(&query, at) };
                 self.calls.push(Call {
                     term,
-                    asked: at,
-                    answered: at + latency,
+                    sent_at: at,
+                    answered_at: at + latency,
                     reading,
                     query,
                     is_delivered: false,
@@ -106,25 +107,27 @@ impl Sources {
             }
         }
         for call in
-            self.calls.iter_mut().filter(|it| it.term == term && !it.is_delivered && it.answered <= at)
+            self.calls.iter_mut().filter(|it| it.term == term && !it.is_delivered && it.answered_at <= at)
         {
             sightings.record_alarm(
                 &call.query,
                 call.reading.clone(),
-                clock.read(call.asked),
+                clock.read(call.sent_at),
                 Duration::from_millis(VALID_FOR),
             );
             call.is_delivered = true;
-            call.answered = at;
-            self.answered.push(call.clone());
+            call.answered_at = at;
+            self.delivered.push(call.clone());
         }
-        let own = self.calls.iter().filter(|call| call.term == term);
-        own.map(|call| if call.is_delivered { call.asked + POLL_INTERVAL } else { call.answered }).min()
+        let leader_calls = self.calls.iter().filter(|call| call.term == term);
+        leader_calls
+            .map(|call| if call.is_delivered { call.sent_at + POLL_INTERVAL } else { call.answered_at })
+            .min()
     }
 
     /// Whether any leader has found the alarm's source quiet for this rollout.
     pub(super) fn was_quiet(&self, rollout: &Rollout, alarm: &Alarm) -> bool {
-        self.answered.iter().any(|Call { query, reading, .. }| {
+        self.delivered.iter().any(|Call { query, reading, .. }| {
             (query.rollout, &query.service, &query.alarm.source)
                 == (rollout.id, &rollout.service, &alarm.source)
                 && *reading == AlarmReading::Quiet
@@ -133,7 +136,7 @@ impl Sources {
 
     /// All leaders' readings of a rollout's alarm, in the order of their arrival.
     pub(super) fn readings(&self, rollout: &Rollout, alarm: &Alarm) -> impl Iterator<Item = &Call> {
-        self.answered.iter().filter(|Call { query, .. }| {
+        self.delivered.iter().filter(|Call { query, .. }| {
             query.rollout == rollout.id && query.service == rollout.service && query.alarm == *alarm
         })
     }

@@ -1,22 +1,23 @@
-//! No migration or contract starts without its backup. A veto halts the rollout and quarantines nothing.
+//! No migration or contract starts without its backup. A failed backup (a veto) halts the rollout and quarantines
+//! nothing.
 
 use std::collections::BTreeMap;
 
 use model::{
     HostId, Release, ReleaseId, ServiceName,
-    fleet::{Act, MigrationEnd, Report, RolloutPhase, Task},
+    fleet::{MigrationEnd, Mutation, Report, RolloutPhase, Task},
     policy::MigratePer,
 };
 
-use super::{Applied, Verdict};
+use super::{AppliedEntry, Verdict};
 use crate::world::{Instance, World};
 
-/// The successful backups that no program has followed yet.
+/// The successful backups whose migration or contract has not started yet.
 #[derive(Default)]
 pub(crate) struct Backups(BTreeMap<Instance, ReleaseId>);
 
 impl Backups {
-    pub(crate) fn succeeded(&mut self, instance: Instance, release: &ReleaseId) {
+    pub(crate) fn record_success(&mut self, instance: Instance, release: &ReleaseId) {
         self.0.insert(instance, release.clone());
     }
 
@@ -35,7 +36,7 @@ impl Backups {
     }
 }
 
-pub(crate) fn on_entry(world: &World, applied: &Applied<'_>) -> Verdict {
+pub(crate) fn on_entry(world: &World, applied: &AppliedEntry<'_>) -> Verdict {
     let backs_up = |host: &HostId, name: &ServiceName| {
         world
             .host_number(host)
@@ -47,7 +48,7 @@ pub(crate) fn on_entry(world: &World, applied: &Applied<'_>) -> Verdict {
         if let Some(lock) = applied.new_lock(name).filter(|lock| !backs_up(&lock.host, name))
             && service.migrations.get(&lock.release.id).is_none_or(|it| it.per == MigratePer::Fleet)
             && sharing.any(|name| {
-                applied.after.declaring(name).any(|(_, host_service)| host_service.declaration.backs_up)
+                applied.after.hosts_declaring(name).any(|(_, host_service)| host_service.declaration.backs_up)
             })
         {
             return Err((
@@ -60,8 +61,8 @@ pub(crate) fn on_entry(world: &World, applied: &Applied<'_>) -> Verdict {
             continue;
         };
         let succeeded = matches!(
-            applied.act,
-            Act::Report { report: Report::MigrationEnded { end: MigrationEnd::Succeeded, .. }, .. }
+            applied.mutation,
+            Mutation::Report { report: Report::MigrationEnded { end: MigrationEnd::Succeeded, .. }, .. }
         );
         if succeeded || service.migration_lock.as_ref() == Some(lock) {
             continue;
@@ -69,10 +70,10 @@ pub(crate) fn on_entry(world: &World, applied: &Applied<'_>) -> Verdict {
         if before.quarantine != service.quarantine {
             return Err(("P6", format!("a failed backup quarantines {}", lock.release.id)));
         }
-        let goes_on = service.active().is_some_and(|it| {
+        let continues = service.active().is_some_and(|it| {
             it.phase == RolloutPhase::Migrating && !it.is_undo() && it.target.as_ref() == Some(&lock.release)
         });
-        if goes_on && lock.task == Task::BackupForMigrate {
+        if continues && lock.task == Task::BackupForMigrate {
             return Err(("backup", format!("the rollout of {name} continues after a veto")));
         }
     }

@@ -1,5 +1,5 @@
-//! `instances_at_once`: a change keeps no more instances of a host out of service than that, in either direction, and
-//! ends with all of them on one release. A rollback takes no further batch while an instance that it has restored is
+//! Checks that an update or rollback takes at most `instances_at_once` instances of a host out of service, and ends
+//! with all instances on one release. A rollback starts no further batch while an instance that it has restored is
 //! down. `p04_order` checks the order of the steps for each instance.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +23,8 @@ const EXIT_NOTICE_MS: u64 = 1_000;
 pub(crate) struct Batches {
     /// The instances that a change took out of service, until they are back.
     out: BTreeMap<Instance, Fence>,
-    /// Hosts whose instances may change together, until the change ends or, between changes, an instance serves again.
+    /// Hosts to which the limit does not apply, because all their instances are down or must stop. The exemption ends
+    /// with the change. Without a change, it ends when an instance serves again.
     exempt: BTreeSet<(HostIndex, ServiceIndex)>,
     /// The instances without a process, and since when.
     down: BTreeMap<Instance, SimTime>,
@@ -54,15 +55,16 @@ impl Batches {
         }
     }
 
-    /// The balancer reports an instance in service. One that is joining counts as back even if the answer predates its
-    /// drain: the guide states that limit.
-    pub(crate) fn found_in_service(&mut self, world: &World, instance: Instance) {
+    /// Called when the balancer reports an instance in service. A joining instance counts as back even if the report is
+    /// stale and predates its drain. The user guide documents this limitation.
+    pub(crate) fn on_reported_in_service(&mut self, world: &World, instance: Instance) {
         let Some(change) = &world.ledger(instance).change else { return };
         let rejoins = world.keeper(instance).process().is_some_and(|process| process.fence != change.fence);
-        let predates_drain = world.at < world.target(instance).left + world.balancers[instance.service].stale;
+        let predates_drain = world.at
+            < world.target(instance).deregistered_at + world.balancers[instance.service].staleness_ms;
         if change.phase.step() == Some(Step::Joining)
             && self.out.contains_key(&instance)
-            && (rejoins || world.excuses(Exception::StaleBalancer, predates_drain))
+            && (rejoins || world.exempts(Exception::StaleBalancer, predates_drain))
         {
             self.out.remove(&instance);
         }
@@ -73,14 +75,15 @@ impl Batches {
         self.update(world, front);
         let key = (front.host, front.service);
         let before = self.pending.remove(&key).unwrap_or_default();
-        let rollback = world.ledger(front).change.as_ref().filter(|it| it.fallback && !it.phase.is_going());
+        let rollback =
+            world.ledger(front).change.as_ref().filter(|it| it.fallback && !it.phase.is_updating());
         let Some(batches) = rollback.and_then(|it| it.batches.as_ref()) else { return Ok(()) };
         self.pending.insert(key, batches.pending.clone());
         let mut dead = None;
-        let mut takes_one = false;
+        let mut starts_batch = false;
         for (number, sibling) in (0..).zip(world.instances(front)) {
             if batches.current.contains(&number) {
-                takes_one |= before.contains(&number) && world.is_instance_in_service(sibling);
+                starts_batch |= before.contains(&number) && world.is_instance_in_service(sibling);
             } else if !batches.pending.contains(&number) {
                 dead = dead.or(self
                     .down
@@ -89,7 +92,7 @@ impl Batches {
                     .map(|_| sibling));
             }
         }
-        match dead.filter(|_| takes_one) {
+        match dead.filter(|_| starts_batch) {
             Some(sibling) => {
                 Err(("batches", format!("the rollback takes another batch while {sibling} is down")))
             }

@@ -1,18 +1,18 @@
-//! Hosts stop for a downtime only if the push or the policy asks for it. Nothing runs during its migration, and without
-//! `[schema]` only an operator brings old code back.
+//! Hosts stop for a downtime only if the push or the policy asks for it. No process runs during the downtime's
+//! migration. If the release has no `[schema]`, older releases may run afterwards only at an operator's request.
 
 use std::collections::BTreeMap;
 
 use model::{
     Fence, ReleaseId, RolloutId,
     fleet::{
-        Act, Availability, Change, HostService, MigrationState, Outcome, PhaseKind, Purpose, Reply, Request,
-        RolloutKind, RolloutPhase, Service, Task,
+        Availability, Change, HostService, MigrationState, Mutation, Outcome, PhaseKind, Purpose, Reply,
+        Request, RolloutKind, RolloutPhase, Service, Task,
     },
     policy::MigratePer,
 };
 
-use super::{Applied, Verdict};
+use super::{AppliedEntry, Verdict};
 use crate::{
     ServiceIndex,
     world::{Instance, World},
@@ -20,22 +20,22 @@ use crate::{
 
 #[derive(Default)]
 pub(crate) struct Downtime {
-    /// The pushes that need a downtime, and whether they have the flag.
-    asked: BTreeMap<RolloutId, bool>,
+    /// The pushes that need a downtime. The value is true if the push had `--downtime`, and false if a policy asked.
+    requested: BTreeMap<RolloutId, bool>,
     /// The services that must be down while a migration has the lock.
-    down: BTreeMap<ServiceIndex, Down>,
+    down: BTreeMap<ServiceIndex, RequiredDowntime>,
     /// The last rollout whose migration may have broken any earlier code.
-    unchecked: BTreeMap<ServiceIndex, RolloutId>,
+    last_breaking: BTreeMap<ServiceIndex, RolloutId>,
 }
 
-struct Down {
+struct RequiredDowntime {
     fence: Fence,
     rollout: RolloutId,
     has_schema: bool,
     has_started: bool,
 }
 
-/// Whether this is a grant to stop for a downtime: the only one that is exempt from promise P1 (capacity).
+/// Whether the change stops a host for a downtime. Such a grant is exempt from promise P1 (capacity).
 pub(super) fn is_stop(service: &Service, change: &Change) -> bool {
     change.purpose == Purpose::Converge
         && change.to.is_none()
@@ -52,30 +52,30 @@ fn has_migrated(service: &Service, release: &ReleaseId) -> bool {
 }
 
 impl Downtime {
-    /// Whether the push needs a downtime, because of its flag or a policy.
-    pub(super) fn was_asked(&self, id: RolloutId) -> bool {
-        self.asked.contains_key(&id)
+    /// Whether the push needs a downtime, because of `--downtime` or a policy.
+    pub(super) fn was_requested(&self, id: RolloutId) -> bool {
+        self.requested.contains_key(&id)
     }
 
     /// Whether the migration with this lock has a downtime.
-    pub(super) fn is_for(&self, fence: Fence) -> bool {
+    pub(super) fn covers_migration(&self, fence: Fence) -> bool {
         self.down.values().any(|down| down.fence == fence)
     }
 
     /// A retry repeats a failed push with its options.
-    pub(crate) fn inherit_on_retry(&mut self, applied: &Applied<'_>) {
+    pub(crate) fn inherit_on_retry(&mut self, applied: &AppliedEntry<'_>) {
         let Some(Request::RetryMigration { release }) = applied.request() else { return };
         let rollouts = applied.before.services.values().flat_map(|service| service.rollouts.values());
         let pushes = rollouts.filter(|it| it.target.as_ref().is_some_and(|target| target.id == *release));
-        if let Some(has_flag) = pushes.filter_map(|it| self.asked.get(&it.id).copied()).max() {
-            self.asked.insert(RolloutId(applied.after.revision.0), has_flag);
+        if let Some(has_flag) = pushes.filter_map(|it| self.requested.get(&it.id).copied()).max() {
+            self.requested.insert(RolloutId(applied.after.revision.0), has_flag);
         }
     }
 
-    pub(crate) fn on_entry(&mut self, world: &World, applied: &Applied<'_>) -> Verdict {
+    pub(crate) fn on_entry(&mut self, world: &World, applied: &AppliedEntry<'_>) -> Verdict {
         let services = &applied.after.services;
-        if let (Act::Ask { service, .. }, Some(request), Reply::Accepted(id)) =
-            (applied.act, applied.request(), applied.reply)
+        if let (Mutation::Request { service, .. }, Some(request), Reply::Accepted(id)) =
+            (applied.mutation, applied.request(), applied.reply)
             && let Some(rollout) = services[service]
                 .rollouts
                 .get(id)
@@ -87,7 +87,7 @@ impl Downtime {
                 .as_ref()
                 .is_some_and(|it| it.migrates && !has_migrated(&services[service], &it.id));
             if has_flag || migrates && services.values().any(|it| it.policy.downtime) {
-                self.asked.insert(*id, has_flag);
+                self.requested.insert(*id, has_flag);
             }
         }
         self.down.retain(|_, down| {
@@ -103,16 +103,17 @@ impl Downtime {
             else {
                 continue;
             };
-            let asked = self.asked.get(&active.id).copied().filter(|_| active.kind == RolloutKind::Push);
+            let requested =
+                self.requested.get(&active.id).copied().filter(|_| active.kind == RolloutKind::Push);
             // A joint push stops nothing while it is queued. Until then, another service's policy does not bind this
             // one.
             let is_queued = services.values().any(|other| other.next == Some(active.id));
             let must_be_down =
-                asked.is_some_and(|has_flag| has_flag || service.policy.downtime || !is_queued);
+                requested.is_some_and(|has_flag| has_flag || service.policy.downtime || !is_queued);
             if let Some(lock) = lock.filter(|lock| lock.release.id == target.id && must_be_down) {
                 self.down.insert(
                     number,
-                    Down {
+                    RequiredDowntime {
                         fence: lock.fence,
                         rollout: active.id,
                         has_schema: target.schema.is_some(),
@@ -120,7 +121,7 @@ impl Downtime {
                     },
                 );
             }
-            let hosts = || applied.after.declaring(name).map(|(_, host_service)| host_service);
+            let hosts = || applied.after.hosts_declaring(name).map(|(_, host_service)| host_service);
             if !hosts()
                 .filter_map(|host_service| applied.new_change(host_service))
                 .any(|change| is_stop(service, change))
@@ -129,7 +130,7 @@ impl Downtime {
             }
             let is_first =
                 applied.before.services.values().filter_map(Service::active).all(|it| !it.downtime.stopped);
-            if asked.is_none_or(|has_flag| is_first && !has_flag && has_migrated(service, &target.id)) {
+            if requested.is_none_or(|has_flag| is_first && !has_flag && has_migrated(service, &target.id)) {
                 return Err(("P1", format!("{} stops {name} without need", active.id)));
             }
             let is_silent = |host_service: &HostService| {
@@ -151,7 +152,7 @@ impl Downtime {
         for (service, down) in self.down.iter_mut().filter(|(_, down)| down.fence == fence) {
             down.has_started = true;
             if !down.has_schema {
-                self.unchecked.insert(*service, down.rollout);
+                self.last_breaking.insert(*service, down.rollout);
             }
         }
     }
@@ -164,17 +165,17 @@ impl Downtime {
             ));
         }
         let Some((since, service)) =
-            self.unchecked.get(&instance.service).zip(world.service_record(instance.service))
+            self.last_breaking.get(&instance.service).zip(world.service_record(instance.service))
         else {
             return Ok(());
         };
-        let is_wanted = service.rollouts.range(*since..).any(|(_, it)| {
+        let is_requested = service.rollouts.range(*since..).any(|(_, it)| {
             let is_automatic = matches!(it.kind, RolloutKind::RollbackOf { aborted: false, .. });
             !is_automatic && it.target.as_ref().is_some_and(|target| target.id == *release)
                 || it.outcome() == Some(&Outcome::Aborted)
                     && it.before.as_ref().is_some_and(|before| before.id == *release)
         });
-        if is_wanted {
+        if is_requested {
             Ok(())
         } else {
             Err((

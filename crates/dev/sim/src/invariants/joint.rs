@@ -2,11 +2,11 @@
 
 use model::fleet::{Outcome, PartState, Purpose, Rollout, RolloutPhase};
 
-use super::{Applied, Verdict, soaks::is_urgent};
+use super::{AppliedEntry, Verdict, soaks::is_urgent};
 use crate::{coverage::Exception, world::World};
 
-pub(crate) fn on_entry(world: &World, applied: &Applied<'_>) -> Verdict {
-    let Applied { before, after, .. } = applied;
+pub(crate) fn on_entry(world: &World, applied: &AppliedEntry<'_>) -> Verdict {
+    let AppliedEntry { before, after, .. } = applied;
 
     for (name, service) in &after.services {
         for rollout in service.rollouts.values().filter(|it| !it.joint.is_empty()) {
@@ -18,7 +18,7 @@ pub(crate) fn on_entry(world: &World, applied: &Applied<'_>) -> Verdict {
                     || before.services == after.services
             };
             let mut grants =
-                after.declaring(name).filter_map(|(_, host_service)| applied.new_change(host_service));
+                after.hosts_declaring(name).filter_map(|(_, host_service)| applied.new_change(host_service));
             let mut must_have_rolled = grants.any(|change| change.purpose == Purpose::Rollout(id));
             for other in &rollout.joint {
                 must_have_rolled &= other != name;
@@ -27,7 +27,7 @@ pub(crate) fn on_entry(world: &World, applied: &Applied<'_>) -> Verdict {
                     Some(it)
                         if must_have_rolled
                             && !has_rolled(it)
-                            && !world.excuses(Exception::UrgentOrder, is_urgent(world, rollout)) =>
+                            && !world.exempts(Exception::UrgentOrder, is_urgent(world, rollout)) =>
                     {
                         "comes first and has not finished"
                     }
@@ -35,7 +35,7 @@ pub(crate) fn on_entry(world: &World, applied: &Applied<'_>) -> Verdict {
                     Some(it)
                         if service.active == Some(id)
                             && is_over(it)
-                            && !world.excuses(Exception::DeferredUndo, is_deferred()) =>
+                            && !world.exempts(Exception::DeferredUndo, is_deferred()) =>
                     {
                         "has ended it"
                     }

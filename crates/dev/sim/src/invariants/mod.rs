@@ -33,7 +33,7 @@ mod users;
 
 use model::{
     Fence, Release, ReleaseId, ServiceName,
-    fleet::{Act, Change, Command, Fleet, HostService, MigrationLock, Reply, Request, Rollout, Task},
+    fleet::{Change, Command, Fleet, HostService, MigrationLock, Mutation, Reply, Request, Rollout, Task},
 };
 
 use crate::{
@@ -46,22 +46,23 @@ use crate::{
 pub(crate) type Verdict = Result<(), (&'static str, String)>;
 
 /// A log entry that was just applied.
-pub(crate) struct Applied<'a> {
+pub(crate) struct AppliedEntry<'a> {
     pub(crate) before: &'a Fleet,
     pub(crate) after: &'a Fleet,
     pub(crate) command: &'a Command,
-    pub(crate) act: &'a Act,
+    pub(crate) mutation: &'a Mutation,
     pub(crate) reply: &'a Reply,
 }
 
-impl Applied<'_> {
+impl AppliedEntry<'_> {
     /// The request that this entry has carried out. A duplicate gets the same reply, but writes no event.
     fn request(&self) -> Option<&Request> {
-        let Act::Ask { request, .. } = self.act else { return None };
+        let Mutation::Request { request, .. } = self.mutation else { return None };
         self.after.events.back().is_some_and(|event| event.revision == self.after.revision).then_some(request)
     }
 
-    /// The release whose quarantine an operator has asked to lift, directly or by passing over its failed migration.
+    /// The release whose quarantine an operator has asked to lift: directly, or by retrying its failed migration or
+    /// marking it as succeeded.
     fn unquarantined(&self) -> Option<&ReleaseId> {
         match self.request()? {
             Request::ReleaseQuarantine { release }
@@ -73,8 +74,8 @@ impl Applied<'_> {
         }
     }
 
-    /// Whether the entry records a restore that the target of this rollback does not fit.
-    fn outdates(&self, world: &World, rollback: &Rollout) -> bool {
+    /// Whether the entry records a database restore after which the rollback's target release cannot run.
+    fn invalidates_rollback(&self, world: &World, rollback: &Rollout) -> bool {
         let Some(to) = &rollback.target else { return false };
         match self.request() {
             Some(Request::SetSchema { generation, undo, .. }) if !world.scenario.has_advice => {
@@ -85,7 +86,8 @@ impl Applied<'_> {
         }
     }
 
-    /// Whether the entry may start the undo that an earlier one has deferred, whatever its own command is.
+    /// Whether an earlier entry has deferred the undo of a joint push. This entry may then start that undo, whatever
+    /// its own command is.
     fn follows_deferred_undo(&self) -> bool {
         let services = &self.before.services;
         services
@@ -114,12 +116,12 @@ pub(crate) struct Invariants {
     downtime: downtime::Downtime,
     floor: p14_floor::Floor,
     outages: outages::Outages,
-    overridden: overridden::Overridden,
+    overrides: overridden::Overrides,
     capacity: p01_capacity::Capacity,
     pub(crate) migrate_once: p02_migrate_once::MigrateOnce,
     failed: p06_failed_stays_failed::FailedStaysFailed,
     waits: p10_reasons::Waits,
-    acknowledged: p11_acknowledged::Acknowledged,
+    acknowledgements: p11_acknowledged::Acknowledgements,
     secrets: p23_secrets::Secrets,
     jobs: p24_jobs::Jobs,
     soaks: soaks::Soaks,
@@ -135,12 +137,12 @@ impl Invariants {
             downtime: downtime::Downtime::default(),
             floor: p14_floor::Floor::default(),
             outages: outages::Outages::default(),
-            overridden: overridden::Overridden::default(),
+            overrides: overridden::Overrides::default(),
             capacity: p01_capacity::Capacity::new(scenario.services.len()),
             migrate_once: p02_migrate_once::MigrateOnce::default(),
             failed: p06_failed_stays_failed::FailedStaysFailed::default(),
             waits: p10_reasons::Waits::default(),
-            acknowledged: p11_acknowledged::Acknowledged::default(),
+            acknowledgements: p11_acknowledged::Acknowledgements::default(),
             secrets: p23_secrets::Secrets::default(),
             jobs: p24_jobs::Jobs::default(),
             soaks: soaks::Soaks::default(),
@@ -149,8 +151,8 @@ impl Invariants {
     }
 
     /// A log entry was applied.
-    pub(crate) fn on_entry(&mut self, world: &World, applied: &Applied<'_>) -> Verdict {
-        self.overridden.on_entry(world, applied);
+    pub(crate) fn on_entry(&mut self, world: &World, applied: &AppliedEntry<'_>) -> Verdict {
+        self.overrides.on_entry(world, applied);
         self.soaks.on_entry(world, applied);
         self.outages.on_entry(applied, &self.downtime);
         self.capacity.on_entry(world, &self.outages, applied)?;
@@ -160,12 +162,12 @@ impl Invariants {
         p07_joiners::on_entry(world, applied)?;
         p09_staged_first::on_entry(world, applied)?;
         self.waits.on_entry(world, applied)?;
-        self.acknowledged.on_entry(applied)?;
+        self.acknowledgements.on_entry(applied)?;
         self.intent.on_entry(applied)?;
         self.jobs.on_entry(world, applied)?;
         recorded::on_entry(applied)?;
         rollbacks::on_entry(applied, |rollback| {
-            world.excuses(Exception::RestoredRollback, applied.outdates(world, rollback))
+            world.exempts(Exception::RestoredRollback, applied.invalidates_rollback(world, rollback))
         })?;
         if world.scenario.database.is_some() {
             self.floor.on_entry(world, applied);
@@ -174,7 +176,7 @@ impl Invariants {
             backup::on_entry(world, applied)?;
             joint::on_entry(world, applied)?;
         }
-        p12_caller::on_entry(world, &self.overridden, applied)
+        p12_caller::on_entry(world, &self.overrides, applied)
     }
 
     /// A host leaves or joins the balancer.
@@ -182,9 +184,9 @@ impl Invariants {
         if join {
             return p04_order::check_join(world, instance);
         }
-        p13_no_gap::check_leave(world, &self.overridden, instance)?;
+        p13_no_gap::check_leave(world, &self.overrides, instance)?;
         self.batches.check_disruption(world, instance)?;
-        self.capacity.check_disruption(world, &self.overridden, instance)
+        self.capacity.check_disruption(world, &self.overrides, instance)
     }
 
     /// A process is about to be stopped.
@@ -193,7 +195,7 @@ impl Invariants {
         p04_order::check_stop(world, instance)?;
         p13_no_gap::check_stop(world, instance)?;
         self.batches.check_disruption(world, instance)?;
-        self.capacity.check_disruption(world, &self.overridden, instance)
+        self.capacity.check_disruption(world, &self.overrides, instance)
     }
 
     /// A process is about to be started.
@@ -212,7 +214,7 @@ impl Invariants {
 
     /// A keeper is about to start a process, on request or by itself.
     pub(crate) fn check_spawn(&mut self, world: &World, instance: Instance, release: &ReleaseId) -> Verdict {
-        if self.overridden.was_hidden(instance) {
+        if self.overrides.was_untracked(instance) {
             return Ok(());
         }
         p21_safe_advice::check_running(world, instance, release)?;
@@ -234,18 +236,19 @@ impl Invariants {
         self.backups.check_start(world, instance, release, task)?;
         self.floor.on_task_start(release, fence, task);
         self.downtime.on_task_start(fence);
-        for job in
-            world.running_jobs().filter(|job| world.scenario.sharing(instance.service).contains(&job.service))
+        for job in world
+            .running_jobs()
+            .filter(|job| world.scenario.sharing_database(instance.service).contains(&job.service))
         {
             self.jobs.check_running(world, (&self.floor, &self.downtime), job, Some((task, fence)))?;
         }
         let mut processes =
-            world.scenario.sharing(instance.service).flat_map(|service| world.processes(service));
+            world.scenario.sharing_database(instance.service).flat_map(|service| world.processes(service));
         processes.try_for_each(|(instance, release)| self.check_spawn(world, instance, release))
     }
 
-    /// Such a program has really succeeded.
-    pub(crate) fn task_succeeded(
+    /// A program under the migration lock has really succeeded.
+    pub(crate) fn on_task_success(
         &mut self,
         world: &World,
         instance: Instance,
@@ -253,14 +256,16 @@ impl Invariants {
         task: Task,
     ) {
         match task {
-            Task::Migrate => self.migrate_once.succeeded(world, instance, release),
-            Task::BackupForMigrate | Task::BackupForContract => self.backups.succeeded(instance, release),
+            Task::Migrate => self.migrate_once.record_success(world, instance, release),
+            Task::BackupForMigrate | Task::BackupForContract => {
+                self.backups.record_success(instance, release);
+            }
             Task::Contract => (),
         }
     }
 
     /// A job's process is about to start.
-    pub(crate) fn job_starts(&self, world: &World, process: &JobProcess) -> Verdict {
+    pub(crate) fn check_job_start(&self, world: &World, process: &JobProcess) -> Verdict {
         p23_secrets::check_present(world, process.host, process.service, &process.run.release)?;
         self.jobs.check_start(world, process)?;
         self.jobs.check_running(world, (&self.floor, &self.downtime), process, None)
@@ -276,7 +281,7 @@ impl Invariants {
     ) -> Verdict {
         let front = world.front(host, service);
         world.instances(front).try_for_each(|instance| {
-            p04_order::check_change_end(world, instance, fence, &self.overridden, &self.soaks)
+            p04_order::check_change_end(world, instance, fence, &self.overrides, &self.soaks)
         })?;
         self.batches.check_change_end(world, front)?;
         self.secrets.check_change_end(world, host, service)?;

@@ -1,33 +1,35 @@
 //! Tracks requested stops and downtimes, which allow exceptions to promises P1 (capacity) and P5 (locks).
 //!
-//! Each cause applies to one service, and ends with its stop or rollout.
+//! Each exception applies to one service, and ends with the stop or rollout that caused it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use model::{
     Release, RolloutId, ServiceName,
-    fleet::{Act, Fleet, Outcome, Reply, Request, Rollout, RolloutKind, Service, Task},
+    fleet::{Fleet, Mutation, Outcome, Reply, Request, Rollout, RolloutKind, Service, Task},
 };
 
-use super::{Applied, downtime::Downtime};
+use super::{AppliedEntry, downtime::Downtime};
 
 #[derive(Default)]
 pub(crate) struct Outages {
-    /// The services that a person has stopped, each with the rollout that the stop may suspend for a restore.
+    /// The services that an operator has stopped. The value is the active rollout, if the stop may suspend it for a
+    /// database restore.
     stops: BTreeMap<ServiceName, Option<RolloutId>>,
-    /// The rollouts that have asked for a downtime or inherited one, and whether it had a migration without `[schema]`.
+    /// The rollouts that have asked for a downtime or inherited one. The value is whether the downtime had a migration
+    /// without `[schema]`.
     downtimes: BTreeMap<(ServiceName, RolloutId), bool>,
-    /// A program or a restore may have broken the generations below this one.
+    /// Releases below this schema generation may no longer work, because of a migration, a contract or a restore.
     floor: u32,
     /// The services on a restored database.
     restored: BTreeSet<ServiceName>,
 }
 
 impl Outages {
-    pub(crate) fn on_entry(&mut self, applied: &Applied<'_>, downtime: &Downtime) {
-        self.follow_downtimes(applied, downtime);
-        self.follow_programs(applied);
-        self.follow_requests(applied);
+    pub(crate) fn on_entry(&mut self, applied: &AppliedEntry<'_>, downtime: &Downtime) {
+        self.track_downtimes(applied, downtime);
+        self.track_tasks(applied);
+        self.track_requests(applied);
         // A push after a restore also ends a stop.
         self.stops.retain(|name, _| applied.after.services[name].stopped.is_some());
     }
@@ -48,11 +50,11 @@ impl Outages {
             || matches!(rollout.kind, RolloutKind::RollbackOf { rollout, .. } if rollout == *suspended)
     }
 
-    fn follow_downtimes(&mut self, applied: &Applied<'_>, downtime: &Downtime) {
+    fn track_downtimes(&mut self, applied: &AppliedEntry<'_>, downtime: &Downtime) {
         for (name, service) in &applied.after.services {
             // The newest push may already have ended, because a higher floor drops it from the queue.
             let recent = [service.active, service.next, service.rollouts.keys().next_back().copied()];
-            for id in recent.into_iter().flatten().filter(|id| downtime.was_asked(*id)) {
+            for id in recent.into_iter().flatten().filter(|id| downtime.was_requested(*id)) {
                 self.downtimes.entry((name.clone(), id)).or_default();
             }
             let previous = applied.before.services.get(name).and_then(|before| before.active);
@@ -60,14 +62,14 @@ impl Outages {
             if let Some((replaced, active)) = replaced.zip(service.active)
                 && replaced.id != active
                 && matches!(replaced.outcome(), None | Some(Outcome::Superseded { .. }))
-                && let Some(&is_unchecked) = self.downtimes.get(&(name.clone(), replaced.id))
+                && let Some(&lacks_schema) = self.downtimes.get(&(name.clone(), replaced.id))
             {
-                self.downtimes.insert((name.clone(), active), is_unchecked);
+                self.downtimes.insert((name.clone(), active), lacks_schema);
             }
         }
     }
 
-    fn follow_programs(&mut self, applied: &Applied<'_>) {
+    fn track_tasks(&mut self, applied: &AppliedEntry<'_>) {
         for name in applied.after.services.keys() {
             let Some(lock) = applied.new_lock(name) else { continue };
             self.floor = self.floor.max(match lock.task {
@@ -77,29 +79,34 @@ impl Outages {
                 Task::BackupForContract | Task::Contract => lock.release.generation(),
             });
             if lock.task == Task::Migrate && lock.release.generation() == 0 {
-                for active in sharing(applied.after, name).filter_map(|(_, service)| service.active()) {
+                for active in with_partners(applied.after, name).filter_map(|(_, service)| service.active()) {
                     let entry = self.downtimes.entry((active.service.clone(), active.id));
-                    entry.and_modify(|is_unchecked| *is_unchecked = true);
+                    entry.and_modify(|lacks_schema| *lacks_schema = true);
                 }
             }
         }
     }
 
-    fn follow_requests(&mut self, applied: &Applied<'_>) {
-        let (Act::Ask { service: name, .. }, Reply::Done) = (applied.act, applied.reply) else { return };
+    fn track_requests(&mut self, applied: &AppliedEntry<'_>) {
+        let (Mutation::Request { service: name, .. }, Reply::Done) = (applied.mutation, applied.reply) else {
+            return;
+        };
         let fleet = applied.before;
         match applied.request() {
             Some(Request::Stop) => {
-                let is_broken = sharing(fleet, name).any(|(name, service)| self.is_broken(name, service));
-                self.stops.entry(name.clone()).or_insert(fleet.services[name].active.filter(|_| is_broken));
+                let may_need_restore =
+                    with_partners(fleet, name).any(|(name, service)| self.may_need_restore(name, service));
+                self.stops
+                    .entry(name.clone())
+                    .or_insert(fleet.services[name].active.filter(|_| may_need_restore));
             }
             Some(Request::SetSchema { .. } | Request::RecordRestore { .. }) => {
-                self.restored.extend(sharing(fleet, name).map(|(name, _)| name.clone()));
+                self.restored.extend(with_partners(fleet, name).map(|(name, _)| name.clone()));
                 let floors = applied.after.services.values().map(|service| service.database.floor.generation);
                 self.floor = floors.max().unwrap_or_default();
             }
             Some(Request::ResolveMigration { release, verdict: model::fleet::Verdict::Succeeded }) => {
-                // The person vouches for a program, possibly one that started before a restore.
+                // The operator declares that a task has succeeded, possibly one that started before a restore.
                 let floor = &applied.after.services[name].database.floor;
                 if floor.raised_by.as_ref() == Some(release) {
                     self.floor = self.floor.max(floor.generation);
@@ -110,7 +117,7 @@ impl Outages {
     }
 
     /// Whether the database may not fit the release that the service runs, deploys or would roll back to.
-    fn is_broken(&self, name: &ServiceName, service: &Service) -> bool {
+    fn may_need_restore(&self, name: &ServiceName, service: &Service) -> bool {
         let is_too_old = |release: &Release| release.generation() < self.floor;
         let is_too_new = |release: &Release| {
             self.restored.contains(name) && (service.is_ahead(release) || service.will_migrate(release))
@@ -125,7 +132,7 @@ impl Outages {
 }
 
 /// The service and its partners.
-fn sharing<'a>(
+fn with_partners<'a>(
     fleet: &'a Fleet,
     name: &'a ServiceName,
 ) -> impl Iterator<Item = (&'a ServiceName, &'a Service)> {

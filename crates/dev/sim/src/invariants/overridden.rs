@@ -5,51 +5,54 @@ use std::collections::BTreeSet;
 
 use model::{
     HostId, ReleaseId, ServiceName,
-    fleet::{Act, Lock, Reply, Request},
+    fleet::{Lock, Mutation, Reply, Request},
 };
 
-use super::Applied;
+use super::AppliedEntry;
 use crate::{
     HostIndex, ServiceIndex,
     world::{Instance, World},
 };
 
 #[derive(Default)]
-pub(crate) struct Overridden {
+pub(crate) struct Overrides {
+    /// The hosts whose slot was broken, until the fleet's record of them is accurate again.
     hosts: BTreeSet<(ServiceIndex, HostIndex)>,
-    /// Those of them that the fleet could not see when it granted a migration lock.
-    hidden: BTreeSet<(ServiceIndex, HostIndex)>,
+    /// The subset of `hosts` whose record was inaccurate when the fleet granted a migration lock.
+    untracked: BTreeSet<(ServiceIndex, HostIndex)>,
     /// All hosts whose slot was ever broken.
     broken: BTreeSet<(ServiceIndex, HostIndex)>,
     /// Releases whose quarantine an operator has lifted.
-    released: BTreeSet<(ServiceIndex, ReleaseId)>,
+    unquarantined: BTreeSet<(ServiceIndex, ReleaseId)>,
 }
 
-impl Overridden {
+impl Overrides {
     pub(crate) fn contains(&self, service: ServiceIndex, host: HostIndex) -> bool {
         self.hosts.contains(&(service, host))
     }
 
-    pub(crate) fn was_broken(&self, instance: Instance) -> bool {
+    pub(crate) fn had_slot_broken(&self, instance: Instance) -> bool {
         self.broken.contains(&(instance.service, instance.host))
     }
 
-    pub(crate) fn was_hidden(&self, instance: Instance) -> bool {
-        self.hidden.contains(&(instance.service, instance.host))
+    pub(crate) fn was_untracked(&self, instance: Instance) -> bool {
+        self.untracked.contains(&(instance.service, instance.host))
     }
 
-    /// Whether an operator has released it from quarantine.
-    pub(crate) fn was_released(&self, service: ServiceIndex, release: &ReleaseId) -> bool {
-        self.released.contains(&(service, release.clone()))
+    /// Whether an operator has lifted the release's quarantine.
+    pub(crate) fn was_unquarantined(&self, service: ServiceIndex, release: &ReleaseId) -> bool {
+        self.unquarantined.contains(&(service, release.clone()))
     }
 
-    pub(crate) fn on_entry(&mut self, world: &World, applied: &Applied<'_>) {
+    pub(crate) fn on_entry(&mut self, world: &World, applied: &AppliedEntry<'_>) {
         if world.services.iter().any(|name| applied.new_lock(name).is_some()) {
-            self.hidden.extend(
-                self.hosts.iter().filter(|(service, host)| !is_known(world, applied, *service, *host)),
+            self.untracked.extend(
+                self.hosts
+                    .iter()
+                    .filter(|(service, host)| !record_matches_ledger(world, applied, *service, *host)),
             );
         }
-        if let Some((service, host)) = broken(applied)
+        if let Some((service, host)) = broken_slot(applied)
             && let (Some(service), Some(host)) = (world.service_number(service), world.host_number(host))
         {
             self.hosts.insert((service, host));
@@ -60,12 +63,12 @@ impl Overridden {
                 applied.before.services.get(name).is_some_and(|it| it.quarantine.contains_key(release))
             };
             let services = world.services.iter().enumerate().filter(|(_, name)| was_quarantined(*name));
-            self.released.extend(services.map(|(service, _)| (service, release.clone())));
+            self.unquarantined.extend(services.map(|(service, _)| (service, release.clone())));
         }
-        if let Act::Report { service, host, .. } = applied.act
+        if let Mutation::Report { service, host, .. } = applied.mutation
             && let (Some(service), Some(host)) = (world.service_number(service), world.host_number(host))
             && self.contains(service, host)
-            && is_known(world, applied, service, host)
+            && record_matches_ledger(world, applied, service, host)
         {
             self.hosts.remove(&(service, host));
         }
@@ -73,8 +76,8 @@ impl Overridden {
 }
 
 /// The service and host whose slot this entry has broken.
-fn broken<'a>(applied: &'a Applied<'_>) -> Option<(&'a ServiceName, &'a HostId)> {
-    let Act::Ask { service, request, .. } = applied.act else { return None };
+fn broken_slot<'a>(applied: &'a AppliedEntry<'_>) -> Option<(&'a ServiceName, &'a HostId)> {
+    let Mutation::Request { service, request, .. } = applied.mutation else { return None };
     match (request, applied.reply) {
         (Request::BreakSlot { host } | Request::BreakGrant { lock: Lock::SlotOf(host), .. }, Reply::Done) => {
             Some((service, host))
@@ -84,12 +87,17 @@ fn broken<'a>(applied: &'a Applied<'_>) -> Option<(&'a ServiceName, &'a HostId)>
 }
 
 /// Whether the fleet's record of the host matches its ledger.
-fn is_known(world: &World, applied: &Applied<'_>, service: ServiceIndex, host: HostIndex) -> bool {
+fn record_matches_ledger(
+    world: &World,
+    applied: &AppliedEntry<'_>,
+    service: ServiceIndex,
+    host: HostIndex,
+) -> bool {
     let record = applied.after.hosts.get(&world.hosts[host].name);
     let recorded = record.and_then(|record| record.services.get(&world.services[service]));
     let ledger = &world.hosts[host].disks[service].ledger;
     recorded.is_some_and(|recorded| {
-        let changes = recorded.change.as_ref().map(|change| change.fence);
-        changes == ledger.change.as_ref().map(|change| change.fence) && recorded.current == ledger.serving
+        let fence = recorded.change.as_ref().map(|change| change.fence);
+        fence == ledger.change.as_ref().map(|change| change.fence) && recorded.current == ledger.serving
     })
 }

@@ -1,8 +1,8 @@
 //! P1 capacity: deployinator never takes a host out if more than `max_unavailable` hosts would then be out.
 //!
 //! The fleet's records are checked at every grant and every permission to begin. The real state is checked whenever a
-//! serving host is disrupted, counting only the hosts that deployinator took out. The exceptions are `stop`, during
-//! which hosts only leave, and the grants that stop hosts for a downtime.
+//! serving host is disrupted, counting only the hosts that deployinator took out. The limit does not apply to `stop`,
+//! during which no host may start, or to the grants that stop hosts for a downtime.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use model::{
 };
 
 use super::{
-    Applied, Verdict, downtime::is_stop, outages::Outages, overridden::Overridden, soaks::is_past_canary,
+    AppliedEntry, Verdict, downtime::is_stop, outages::Outages, overridden::Overrides, soaks::is_past_canary,
 };
 use crate::{
     HostIndex, ServiceIndex,
@@ -22,8 +22,8 @@ use crate::{
 
 pub(crate) struct Capacity {
     /// For each service, the hosts that an unfinished change has taken out.
-    taken: Vec<BTreeMap<HostIndex, Fence>>,
-    /// The largest budget that has applied since a host was taken out.
+    taken_out: Vec<BTreeMap<HostIndex, Fence>>,
+    /// For each service, the largest `max_unavailable` that has applied since a host was taken out.
     budget: Vec<u32>,
     /// Hosts that were recorded as out when they were allowed to begin. They need no budget, even if they recover.
     known_out: BTreeSet<(ServiceIndex, HostIndex)>,
@@ -32,37 +32,42 @@ pub(crate) struct Capacity {
     /// Changes that were under way while their host was excluded. Their slots may have gone to others, and `include`
     /// cannot undo that.
     excluded: BTreeSet<(ServiceIndex, HostIndex, Fence)>,
-    /// Changes that were granted without budget.
-    together: BTreeSet<(ServiceIndex, HostIndex, Fence)>,
+    /// Changes that do not count toward the limit, because of `after_canary = "together"`.
+    unbudgeted: BTreeSet<(ServiceIndex, HostIndex, Fence)>,
 }
 
 impl Capacity {
     pub(crate) fn new(services: usize) -> Self {
         Self {
-            taken: vec![BTreeMap::new(); services],
+            taken_out: vec![BTreeMap::new(); services],
             budget: vec![0; services],
             known_out: BTreeSet::new(),
             stopped: BTreeSet::new(),
             excluded: BTreeSet::new(),
-            together: BTreeSet::new(),
+            unbudgeted: BTreeSet::new(),
         }
     }
 
-    pub(crate) fn on_entry(&mut self, world: &World, outages: &Outages, applied: &Applied<'_>) -> Verdict {
+    pub(crate) fn on_entry(
+        &mut self,
+        world: &World,
+        outages: &Outages,
+        applied: &AppliedEntry<'_>,
+    ) -> Verdict {
         for (name, service) in &applied.after.services {
             if let Some(number) = world.service_number(name) {
-                self.follow_policy(applied.after, name, number);
-                self.note_excluded(world, applied.after, number);
-                self.note_together(world, applied, number)?;
+                self.update_budget(applied.after, name, number);
+                self.record_excluded(world, applied.after, number);
+                self.record_unbudgeted(world, applied, number)?;
             }
-            self.note_known_out(world, applied, name);
+            self.record_known_out(world, applied, name);
             if service.stopped.is_some() {
                 if !outages.is_stopped(name) {
                     return Err(("P1", format!("{name} is stopped without a request")));
                 }
                 let changes = applied
                     .after
-                    .declaring(name)
+                    .hosts_declaring(name)
                     .filter_map(|(_, host_service)| host_service.change.as_ref());
                 let begun = changes.filter(|change| change.phase != PhaseKind::Granted);
                 self.stopped
@@ -73,7 +78,7 @@ impl Capacity {
             let has_downtime = service.active().is_some_and(|active| outages.has_downtime(active));
             let granted = applied
                 .after
-                .declaring(name)
+                .hosts_declaring(name)
                 .filter_map(|(_, host_service)| applied.new_change(host_service));
             let stops = granted.filter(|change| has_downtime && is_stop(service, change));
             self.stopped.extend(stops.filter_map(|change| Some((world.service_number(name)?, change.fence))));
@@ -83,45 +88,51 @@ impl Capacity {
         Ok(())
     }
 
-    /// A lower limit applies once the changes begun under the higher one have ended. A change may begin long before it
-    /// disrupts anything.
-    fn follow_policy(&mut self, fleet: &Fleet, name: &ServiceName, number: ServiceIndex) {
+    /// Updates the limit to check against. A lowered limit applies only once the changes begun under the old limit have
+    /// ended, because a change may begin long before it disrupts anything.
+    fn update_budget(&mut self, fleet: &Fleet, name: &ServiceName, number: ServiceIndex) {
         let limit = limit(fleet, name);
-        let mut changes = fleet.declaring(name).filter_map(|(_, host_service)| host_service.change.as_ref());
+        let mut changes =
+            fleet.hosts_declaring(name).filter_map(|(_, host_service)| host_service.change.as_ref());
         let has_begun = changes.any(|change| change.phase != PhaseKind::Granted);
-        let is_quiet = self.taken[number].is_empty() && !has_begun;
-        self.budget[number] = if is_quiet { limit } else { self.budget[number].max(limit) };
+        let is_idle = self.taken_out[number].is_empty() && !has_begun;
+        self.budget[number] = if is_idle { limit } else { self.budget[number].max(limit) };
     }
 
-    fn note_together(&mut self, world: &World, applied: &Applied<'_>, service: ServiceIndex) -> Verdict {
+    fn record_unbudgeted(
+        &mut self,
+        world: &World,
+        applied: &AppliedEntry<'_>,
+        service: ServiceIndex,
+    ) -> Verdict {
         let name = &world.services[service];
-        for (host, host_service) in applied.after.declaring(name) {
+        for (host, host_service) in applied.after.hosts_declaring(name) {
             let Some(change) = applied.new_change(host_service).filter(|change| change.pace.together) else {
                 continue;
             };
             if change.order.replaces() || !is_past_canary(&applied.after.services[name], change) {
                 return Err(("P1", format!("{host} gets a grant without budget, but must take a slot")));
             }
-            self.together.extend(world.host_number(host).map(|host| (service, host, change.fence)));
+            self.unbudgeted.extend(world.host_number(host).map(|host| (service, host, change.fence)));
         }
         Ok(())
     }
 
-    fn note_excluded(&mut self, world: &World, fleet: &Fleet, service: ServiceIndex) {
-        for (host, host_service) in fleet.declaring(&world.services[service]) {
+    fn record_excluded(&mut self, world: &World, fleet: &Fleet, service: ServiceIndex) {
+        for (host, host_service) in fleet.hosts_declaring(&world.services[service]) {
             if host_service.excluded.is_some()
                 && let Some(change) = host_service.change.as_ref().filter(|it| it.phase != PhaseKind::Granted)
                 && let Some(host) = world.host_number(host)
             {
                 self.excluded.insert((service, host, change.fence));
-                self.taken[service].remove(&host);
+                self.taken_out[service].remove(&host);
             }
         }
     }
 
-    fn note_known_out(&mut self, world: &World, applied: &Applied<'_>, name: &ServiceName) {
+    fn record_known_out(&mut self, world: &World, applied: &AppliedEntry<'_>, name: &ServiceName) {
         let Some(service) = world.service_number(name) else { return };
-        for (host, host_service) in applied.after.declaring(name) {
+        for (host, host_service) in applied.after.hosts_declaring(name) {
             let previous = applied.before.hosts.get(host).and_then(|record| record.services.get(name));
             let (Some(host), Some(previous)) = (world.host_number(host), previous) else { continue };
             let phase = |host_service: &HostService| host_service.change.as_ref().map(|change| change.phase);
@@ -140,7 +151,7 @@ impl Capacity {
     pub(crate) fn check_disruption(
         &mut self,
         world: &World,
-        overridden: &Overridden,
+        overrides: &Overrides,
         instance: Instance,
     ) -> Verdict {
         let Instance { host, service, .. } = instance;
@@ -153,39 +164,39 @@ impl Capacity {
         let change = |host: HostIndex| {
             world.hosts[host].disks[service].ledger.change.as_ref().map(|change| change.fence)
         };
-        self.taken[service].retain(|host, fence| change(*host) == Some(*fence) && counts(*host));
+        self.taken_out[service].retain(|host, fence| change(*host) == Some(*fence) && counts(*host));
         let Some(fence) = change(host) else { return Ok(()) };
-        self.follow_policy(&world.fleet, &world.services[service], service);
+        self.update_budget(&world.fleet, &world.services[service], service);
         if !counts(host)
             || !world.is_in_service(host, service)
-            || self.taken[service].contains_key(&host)
-            || overridden.contains(service, host)
+            || self.taken_out[service].contains_key(&host)
+            || overrides.contains(service, host)
         {
             return Ok(());
         }
         // `p13_no_gap` checks that an overlap keeps the host in service. A host that stops first needs budget.
         let overlaps = world.ledger(instance).change.as_ref().is_some_and(|change| !change.order.replaces());
-        if overlaps && self.together.contains(&(service, host, fence)) {
+        if overlaps && self.unbudgeted.contains(&(service, host, fence)) {
             return Ok(());
         }
         let exclusion = Request::Exclude { host: world.hosts[host].name.clone() };
         let was_excluded = self.excluded.contains(&(service, host, fence))
-            && world.was_asked(|request| *request == exclusion);
+            && world.was_requested(|request| *request == exclusion);
         let is_stopped = self.stopped.contains(&(service, fence));
         if self.known_out.contains(&(service, host))
-            || world.excuses(Exception::Stop, is_stopped)
-            || world.excuses(Exception::Included, was_excluded)
+            || world.exempts(Exception::Stop, is_stopped)
+            || world.exempts(Exception::Included, was_excluded)
         {
             return Ok(());
         }
-        let others = self.taken[service].keys().filter(|other| !overridden.contains(service, **other));
+        let others = self.taken_out[service].keys().filter(|other| !overrides.contains(service, **other));
         let out = 1 + u32::try_from(others.count()).unwrap_or(u32::MAX);
         let budget = self.budget[service];
         if out > budget {
             let text = format!("with h{host}, changes have taken {out} hosts out; the limit is {budget}");
             return Err(("P1", text));
         }
-        self.taken[service].insert(host, fence);
+        self.taken_out[service].insert(host, fence);
         Ok(())
     }
 }
@@ -195,11 +206,12 @@ fn is_counted(host_service: &HostService) -> bool {
     host_service.counted && host_service.excluded.is_none()
 }
 
-/// A percentage is rounded down, but allows one host.
+/// The number of hosts that may be out. A percentage is rounded down, but to no less than one host.
 fn limit(fleet: &Fleet, name: &ServiceName) -> u32 {
     let policy = &fleet.services[name].policy;
     let Some(percent) = policy.max_unavailable_percent else { return policy.max_unavailable.get() };
-    let hosts: u32 = fleet.declaring(name).map(|(_, host_service)| u32::from(is_counted(host_service))).sum();
+    let hosts: u32 =
+        fleet.hosts_declaring(name).map(|(_, host_service)| u32::from(is_counted(host_service))).sum();
     (hosts * percent / 100).max(1)
 }
 
@@ -226,9 +238,9 @@ fn check_stopped(
     // A stop for a restore suspends the rollout.
     let active = service
         .active()
-        .filter(|active| !world.excuses(Exception::Suspended, outages.is_suspended(active)))
+        .filter(|active| !world.exempts(Exception::Suspended, outages.is_suspended(active)))
         .map(|active| active.id);
-    match (active, fleet.declaring(name).find(|(_, host_service)| starts(host_service))) {
+    match (active, fleet.hosts_declaring(name).find(|(_, host_service)| starts(host_service))) {
         (Some(rollout), _) => Err(format!("{rollout} is under way, and {name} is stopped")),
         (None, Some((host, _))) => Err(format!("{host} may start {name}, which is stopped")),
         (None, None) => Ok(()),
@@ -243,7 +255,7 @@ fn check_records(
     name: &ServiceName,
     service: &Service,
 ) -> Result<(), String> {
-    for (host, host_service) in after.declaring(name) {
+    for (host, host_service) in after.hosts_declaring(name) {
         let previous = before.hosts.get(host).and_then(|record| record.services.get(name));
         let change = previous.and_then(|previous| previous.change.as_ref());
         let availability = previous.map_or(Availability::Out, |previous| previous.availability);
@@ -282,7 +294,7 @@ fn check_budget(
     host: &str,
 ) -> Result<(), String> {
     let out = fleet
-        .declaring(name)
+        .hosts_declaring(name)
         .filter(|(_, host_service)| is_counted(host_service) && is_out(host_service))
         .count();
     let limit = limit(fleet, name) as usize;
@@ -313,15 +325,15 @@ fn check_slots(
             && purpose == Purpose::Rollout(active.id)
     });
     let limit = limit(fleet, name).max(if is_rollback { policy.rollback_parallel.get() } else { 0 });
-    let taken = fleet
-        .declaring(name)
+    let used_slots = fleet
+        .hosts_declaring(name)
         .filter(|(_, host_service)| is_counted(host_service) && host_service.change.is_some())
         .count();
     if is_counted(host_service)
-        && (limit as usize) < taken
-        && !world.excuses(Exception::StartTogether, was_stopped)
+        && (limit as usize) < used_slots
+        && !world.exempts(Exception::StartTogether, was_stopped)
     {
-        return Err(format!("{taken} slots are taken of {limit}, the last by {host}"));
+        return Err(format!("{used_slots} slots are taken of {limit}, the last by {host}"));
     }
     Ok(())
 }

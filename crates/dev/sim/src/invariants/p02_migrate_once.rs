@@ -1,15 +1,16 @@
 //! P2 migrate once: migrations never overlap, and run once per release (or per host) unless an operator retries.
-//! A contract starts once for each generation. Both count for each database, which is named by its first service.
+//! A contract starts once for each schema generation. Both rules apply per database. A shared database is identified by
+//! the index of its first service.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use model::{
     Fence, Release, ReleaseId, Revision,
-    fleet::{Act, Lock, Reply, Request, Task, Verdict as Resolution},
+    fleet::{Lock, Mutation, Reply, Request, Task, Verdict as Resolution},
     policy::MigratePer,
 };
 
-use super::{Applied, Verdict};
+use super::{AppliedEntry, Verdict};
 use crate::{
     HostIndex, ServiceIndex,
     scenario::ReleaseSpec,
@@ -25,7 +26,7 @@ pub(crate) struct MigrateOnce {
     /// The number of retries that an operator has allowed.
     allowed_retries: BTreeMap<(ServiceIndex, ReleaseId), u32>,
     /// Migration locks that an operator broke. The operator is responsible for programs that run under them.
-    broken: BTreeSet<(ServiceIndex, Fence)>,
+    broken_locks: BTreeSet<(ServiceIndex, Fence)>,
     /// Migrations that have really succeeded.
     successes: BTreeSet<Key>,
     resolved_as_succeeded: BTreeSet<(ServiceIndex, ReleaseId)>,
@@ -38,13 +39,13 @@ pub(crate) struct MigrateOnce {
 }
 
 impl MigrateOnce {
-    pub(crate) fn on_entry(&mut self, world: &World, applied: &Applied<'_>) -> Verdict {
-        let Act::Ask { service, request, .. } = applied.act else { return Ok(()) };
+    pub(crate) fn on_entry(&mut self, world: &World, applied: &AppliedEntry<'_>) -> Verdict {
+        let Mutation::Request { service, request, .. } = applied.mutation else { return Ok(()) };
         let (Some(service), Reply::Done | Reply::Joined(_)) = (world.service_number(service), applied.reply)
         else {
             return Ok(());
         };
-        let database = world.scenario.sharing(service).start;
+        let database = world.scenario.sharing_database(service).start;
         if let Some(Request::ResolveMigration { release, verdict: Resolution::Retry }) = applied.request() {
             self.contract_retries
                 .push((world.release_spec(service, release).release().generation(), applied.after.revision));
@@ -69,7 +70,7 @@ impl MigrateOnce {
             Request::ResolveMigration { release, verdict: Resolution::Retry }
             | Request::ReleaseQuarantine { release }
             | Request::RetryMigration { release } => {
-                // Each allows a retry of any migration that is not known to have succeeded.
+                // Each of these requests allows a retry of a migration that is not known to have succeeded.
                 *self.allowed_retries.entry((database, release.clone())).or_default() += 1;
             }
             Request::ResolveMigration { release, verdict: Resolution::Succeeded } => {
@@ -78,7 +79,7 @@ impl MigrateOnce {
             Request::BreakMigrationLock | Request::BreakGrant { lock: Lock::Migration, .. } => {
                 let before = applied.before.services.get(&world.services[service]);
                 let lock = before.and_then(|before| before.migration_lock.as_ref());
-                self.broken.extend(lock.map(|lock| (service, lock.fence)));
+                self.broken_locks.extend(lock.map(|lock| (service, lock.fence)));
             }
             _ => (),
         }
@@ -86,11 +87,15 @@ impl MigrateOnce {
     }
 
     fn key(world: &World, host: HostIndex, service: ServiceIndex, release: &ReleaseId) -> Key {
-        let known = world.fleet.services.get(&world.services[service]);
-        let per = known
-            .and_then(|known| known.migrations.get(release))
-            .map_or(MigratePer::Fleet, |known| known.per);
-        (world.scenario.sharing(service).start, release.clone(), (per == MigratePer::Host).then_some(host))
+        let record = world.fleet.services.get(&world.services[service]);
+        let per = record
+            .and_then(|record| record.migrations.get(release))
+            .map_or(MigratePer::Fleet, |record| record.per);
+        (
+            world.scenario.sharing_database(service).start,
+            release.clone(),
+            (per == MigratePer::Host).then_some(host),
+        )
     }
 
     /// A program is about to be started under the migration lock.
@@ -105,13 +110,13 @@ impl MigrateOnce {
         let Instance { host, service, .. } = instance;
         let mut instances = world
             .scenario
-            .sharing(service)
+            .sharing_database(service)
             .flat_map(|service| (0..world.hosts.len()).map(move |host| Instance::first(host, service)));
         let other = instances.find(|other| {
             let run = world.keeper(*other).migration.as_ref().filter(|run| run.end.is_none());
-            run.is_some_and(|run| !self.broken.contains(&(other.service, run.fence)))
+            run.is_some_and(|run| !self.broken_locks.contains(&(other.service, run.fence)))
         });
-        if let Some(other) = other.filter(|_| !self.broken.contains(&(service, fence))) {
+        if let Some(other) = other.filter(|_| !self.broken_locks.contains(&(service, fence))) {
             return Err((
                 "P2",
                 format!("{instance} starts {task} of {}, and a program runs on {other}", release.id),
@@ -121,11 +126,9 @@ impl MigrateOnce {
             && let Some(last) = self.contracts.insert(release.generation(), fence)
         {
             let between = last.min(fence).revision..last.max(fence).revision;
-            if !self
-                .contract_retries
-                .iter()
-                .any(|(of, at)| *of == release.generation() && between.contains(at))
-            {
+            if !self.contract_retries.iter().any(|(generation, revision)| {
+                *generation == release.generation() && between.contains(revision)
+            }) {
                 return Err((
                     "P2",
                     format!("{instance} starts the contract of generation {} again", release.generation()),
@@ -138,7 +141,7 @@ impl MigrateOnce {
         let key = Self::key(world, host, service, &release.id);
         let starts = self.starts.entry(key).or_default();
         *starts += 1;
-        let database = world.scenario.sharing(service).start;
+        let database = world.scenario.sharing_database(service).start;
         let retries = self.allowed_retries.get(&(database, release.id.clone())).copied().unwrap_or_default();
         if *starts > 1 + retries {
             return Err((
@@ -153,8 +156,8 @@ impl MigrateOnce {
     }
 
     /// A migration has really succeeded.
-    pub(crate) fn succeeded(&mut self, world: &World, instance: Instance, release: &ReleaseId) {
-        let database = world.scenario.sharing(instance.service).start;
+    pub(crate) fn record_success(&mut self, world: &World, instance: Instance, release: &ReleaseId) {
+        let database = world.scenario.sharing_database(instance.service).start;
         self.successes.extend([None, Some(instance.host)].map(|host| (database, release.clone(), host)));
     }
 
@@ -164,8 +167,8 @@ impl MigrateOnce {
 
     /// Forgets the migrations of a host that was rebuilt.
     pub(crate) fn forget_host(&mut self, host: HostIndex) {
-        self.starts.retain(|(_, _, of), _| *of != Some(host));
-        self.successes.retain(|(_, _, of)| *of != Some(host));
+        self.starts.retain(|(_, _, owner), _| *owner != Some(host));
+        self.successes.retain(|(_, _, owner)| *owner != Some(host));
     }
 
     /// Whether the migration has really succeeded, or an operator has resolved it as succeeded.
@@ -176,7 +179,8 @@ impl MigrateOnce {
         service: ServiceIndex,
         release: &ReleaseId,
     ) -> bool {
-        self.resolved_as_succeeded.contains(&(world.scenario.sharing(service).start, release.clone()))
+        self.resolved_as_succeeded
+            .contains(&(world.scenario.sharing_database(service).start, release.clone()))
             || self.successes.contains(&Self::key(world, host, service, release))
     }
 }

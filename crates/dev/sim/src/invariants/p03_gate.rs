@@ -1,4 +1,5 @@
-//! P3 gate: a host starts a release only if its migration is recorded as succeeded or not needed, and that is true.
+//! P3 gate: a host starts a release only if it needs no migration, or if its migration has really succeeded and is
+//! recorded as succeeded.
 
 use model::Release;
 
@@ -15,9 +16,10 @@ pub(crate) fn check_start(
     if !release.migrates {
         return Ok(());
     }
-    let known = world.fleet.services.get(&world.services[service]);
-    let state = known.map(|known| known.migration(release, &world.hosts[host].name));
-    // A host keeps its release after a restore. `recorded` checks that no other host gets it.
+    let record = world.fleet.services.get(&world.services[service]);
+    let state = record.map(|record| record.migration(release, &world.hosts[host].name));
+    // If a restore has undone the migration, a host that already has the release may still restart it. The module
+    // `recorded` checks that no other host gets the release.
     if !migrations.was_undone(&release.id)
         && !state.as_ref().is_some_and(model::fleet::MigrationState::allows_start)
     {

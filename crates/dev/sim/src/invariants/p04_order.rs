@@ -7,7 +7,7 @@ use model::{
     host::{Phase, TargetHealth},
 };
 
-use super::{Verdict, overridden::Overridden, soaks::Soaks};
+use super::{Verdict, overridden::Overrides, soaks::Soaks};
 use crate::{
     coverage::Exception,
     scenario::ms,
@@ -20,13 +20,13 @@ pub(crate) fn check_stop(world: &World, instance: Instance) -> Verdict {
         return Ok(());
     }
     // A process that started after the host had left never got a request.
-    let left = world.target(instance).left;
-    let idle = world.keeper(instance).process().is_none_or(|process| left < process.started);
-    match world.standing(instance) {
+    let left_at = world.target(instance).deregistered_at;
+    let idle = world.keeper(instance).process().is_none_or(|process| left_at < process.started);
+    match world.target_health(instance) {
         TargetHealth::Absent => Ok(()),
         TargetHealth::Draining if idle => Ok(()),
-        standing => {
-            Err(("P4", format!("{instance} stops its process, and the balancer has it as {standing:?}")))
+        target_health => {
+            Err(("P4", format!("{instance} stops its process, and the balancer has it as {target_health:?}")))
         }
     }
 }
@@ -54,11 +54,12 @@ pub(crate) fn check_change_end(
     world: &World,
     instance: Instance,
     fence: Fence,
-    overridden: &Overridden,
+    overrides: &Overrides,
     soaks: &Soaks,
 ) -> Verdict {
     let ledger = world.ledger(instance);
-    let changed = |report: &Report| matches!(report, Report::Changed { fence: of } if *of == fence);
+    let changed =
+        |report: &Report| matches!(report, Report::Changed { fence: reported } if *reported == fence);
     if !ledger.reports.iter().any(|unanswered| changed(&unanswered.report)) {
         return Ok(());
     }
@@ -68,22 +69,27 @@ pub(crate) fn check_change_end(
     if process.release != serving.id || !spec.has_balancer {
         return Ok(());
     }
-    // Clocks run a little fast or slow, and policies change.
+    // Policies change during a run, so use the shortest soak. Allow 10% for clock drift.
     let shortest = spec.policies.iter().map(|policy| policy.soak).min().unwrap_or_default();
     let soak = ms(soaks.required(world, instance, fence, shortest, serving)) * 9 / 10;
     let balancer = &world.balancers[instance.service];
     let target = world.target(instance);
-    // The balancer's answer at the end of the soak predated the drain, which the host could not know.
-    let answer_time = world.at.saturating_sub(balancer.stale + 2 * world.scenario.noise.call);
-    if balancer.stale > 0 && answer_time <= target.left {
+    // Skip the check if the balancer's stale answer may predate the drain. The host cannot detect that.
+    let answer_time = world.at.saturating_sub(balancer.staleness_ms + 2 * world.scenario.noise.call);
+    if balancer.staleness_ms > 0 && answer_time <= target.deregistered_at {
         return Ok(());
     }
-    let first = target.first_in_service;
-    let has_served = |soak| first.is_some_and(|first| first + soak <= world.at);
-    // A release's own soak comes with the slot, so only the policy's is left once an operator has broken that.
-    let has_lost_slot = overridden.was_broken(instance) && has_served(ms(shortest) * 9 / 10);
-    if !has_served(soak) && !world.excuses(Exception::SoakAfterBrokenSlot, has_lost_slot) {
-        let since = first.map_or_else(|| "never".to_owned(), |first| format!("for {} ms", world.at - first));
+    let in_service_since = target.first_in_service;
+    let has_served =
+        |soak| in_service_since.is_some_and(|in_service_since| in_service_since + soak <= world.at);
+    // The soak that a release defines reaches the host with its grant. Once an operator has broken the slot, only the
+    // policy's soak applies.
+    let has_lost_slot = overrides.had_slot_broken(instance) && has_served(ms(shortest) * 9 / 10);
+    if !has_served(soak) && !world.exempts(Exception::SoakAfterBrokenSlot, has_lost_slot) {
+        let since = in_service_since.map_or_else(
+            || "never".to_owned(),
+            |in_service_since| format!("for {} ms", world.at - in_service_since),
+        );
         let text = format!("{instance} releases its slot, and was in service {since} of {soak} ms");
         return Err(("P4", text));
     }

@@ -4,10 +4,12 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use model::{
     Fence, Release, ReleaseId, Revision, RolloutId,
-    fleet::{Act, Halting, PhaseKind, Report, Request, Rollout, RolloutPhase, Verdict as Resolution},
+    fleet::{
+        HaltedPhase, Mutation, PhaseKind, Report, Request, Rollout, RolloutPhase, Verdict as Resolution,
+    },
 };
 
-use super::{Applied, Verdict};
+use super::{AppliedEntry, Verdict};
 use crate::{
     HostIndex, ServiceIndex, SimTime, coverage::Exception, gates::is_manual, scenario::Item, world::World,
 };
@@ -18,15 +20,15 @@ const REACTION_MS: u64 = 3_000;
 #[derive(Default)]
 pub(crate) struct FailedStaysFailed {
     /// The revision at which each release was quarantined.
-    since: BTreeMap<(ServiceIndex, ReleaseId), Revision>,
+    quarantine_revision: BTreeMap<(ServiceIndex, ReleaseId), Revision>,
     /// The time at which each release was quarantined.
-    at: BTreeMap<(ServiceIndex, ReleaseId), SimTime>,
+    quarantined_at: BTreeMap<(ServiceIndex, ReleaseId), SimTime>,
     /// The revision and time at which each rollback began. That may be long after the quarantine.
     rolling_back: BTreeMap<(ServiceIndex, RolloutId), (Revision, SimTime)>,
 }
 
 impl FailedStaysFailed {
-    pub(crate) fn on_entry(&mut self, world: &World, applied: &Applied<'_>) -> Verdict {
+    pub(crate) fn on_entry(&mut self, world: &World, applied: &AppliedEntry<'_>) -> Verdict {
         for (name, service) in &applied.after.services {
             let Some(number) = world.service_number(name) else { continue };
             let before = applied.before.services.get(name);
@@ -34,9 +36,11 @@ impl FailedStaysFailed {
                 if before.is_some_and(|before| before.quarantine.contains_key(release)) {
                     continue;
                 }
-                self.since.insert((number, release.clone()), applied.after.revision);
-                self.at.insert((number, release.clone()), world.at);
-                if !is_manual(&quarantine.reason) && !is_excused(world, number, release, applied.act) {
+                self.quarantine_revision.insert((number, release.clone()), applied.after.revision);
+                self.quarantined_at.insert((number, release.clone()), world.at);
+                if !is_manual(&quarantine.reason)
+                    && !is_quarantine_justified(world, number, release, applied.mutation)
+                {
                     return Err(("P6", format!("{release} is good, but quarantined: {}", quarantine.reason)));
                 }
             }
@@ -44,18 +48,18 @@ impl FailedStaysFailed {
                 for release in
                     before.quarantine.keys().filter(|release| !service.quarantine.contains_key(*release))
                 {
-                    self.since.remove(&(number, release.clone()));
+                    self.quarantine_revision.remove(&(number, release.clone()));
                     let rollout = before.quarantine[release].rollout.and_then(|id| before.rollouts.get(&id));
-                    let is_target = rollout.is_some_and(|it| it.goes_back());
+                    let is_target = rollout.is_some_and(|it| it.is_rollback());
                     if applied.unquarantined() != Some(release)
-                        && !world.excuses(
+                        && !world.exempts(
                             Exception::BothFailed,
                             is_target && old_release_failed(world, number, applied),
                         )
                     {
                         return Err((
                             "P6",
-                            format!("{release} is no longer quarantined after {:?}", applied.act),
+                            format!("{release} is no longer quarantined after {:?}", applied.mutation),
                         ));
                     }
                 }
@@ -68,7 +72,8 @@ impl FailedStaysFailed {
             if let Some(active) = service.active() {
                 let quarantined =
                     active.target.as_ref().is_some_and(|it| service.quarantine.contains_key(&it.id));
-                let stopped = matches!(active.phase, RolloutPhase::Halted { during: Halting::Rolling, .. });
+                let stopped =
+                    matches!(active.phase, RolloutPhase::Halted { during: HaltedPhase::Rolling, .. });
                 if quarantined && !stopped {
                     return Err((
                         "P6",
@@ -94,11 +99,11 @@ impl FailedStaysFailed {
         fence: Fence,
     ) -> Verdict {
         let key = (service, release.id.clone());
-        let Some(since) = self.since.get(&key) else { return Ok(()) };
+        let Some(since) = self.quarantine_revision.get(&key) else { return Ok(()) };
         let node = &world.hosts[host];
         let Some(change) = &node.disks[service].ledger.change else { return Ok(()) };
         // A rebooted host restarts what it served, and may begin a change while that call is under way.
-        if world.excuses(
+        if world.exempts(
             Exception::EarlierStart,
             fence < change.fence && change.phase.kind() == PhaseKind::Draining,
         ) {
@@ -112,18 +117,18 @@ impl FailedStaysFailed {
         }
         let rolling_back = rolling_back(world, host, service, fence)
             .and_then(|rollout| self.rolling_back.get(&(service, rollout)));
-        let long_ago = self
-            .at
+        let had_time_to_react = self
+            .quarantined_at
             .get(&key)
             .into_iter()
             .chain(rolling_back.map(|(_, at)| at))
             .all(|at| at + REACTION_MS < world.at);
-        let knows = node.agent.as_ref().and_then(|agent| agent.view);
-        let knows =
-            knows.is_some_and(|view| *since <= view && rolling_back.is_some_and(|(since, _)| *since <= view));
-        // Where the old release may not run either, the host goes on.
-        let can_go_back = change.fallback || change.from.is_none();
-        if long_ago && knows && can_go_back && change.phase.is_going() {
+        let agent_view = node.agent.as_ref().and_then(|agent| agent.view);
+        let is_notified = agent_view
+            .is_some_and(|view| *since <= view && rolling_back.is_some_and(|(since, _)| *since <= view));
+        // If the host may not return to its old release, it continues with the quarantined release.
+        let can_revert = change.fallback || change.from.is_none();
+        if had_time_to_react && is_notified && can_revert && change.phase.is_updating() {
             return Err((
                 "P6",
                 format!("h{host} starts {}, and its rollout is being rolled back", release.id),
@@ -134,10 +139,12 @@ impl FailedStaysFailed {
 }
 
 /// Whether the entry reports a stuck host whose old release really fails.
-fn old_release_failed(world: &World, service: ServiceIndex, applied: &Applied<'_>) -> bool {
-    let Act::Report { host, service: name, report: Report::Stuck { .. } } = applied.act else { return false };
+fn old_release_failed(world: &World, service: ServiceIndex, applied: &AppliedEntry<'_>) -> bool {
+    let Mutation::Report { host, service: name, report: Report::Stuck { .. } } = applied.mutation else {
+        return false;
+    };
     let old = applied.after.hosts[host].services[name].current.as_ref();
-    old.is_some_and(|old| is_excused(world, service, &old.id, applied.act))
+    old.is_some_and(|old| is_quarantine_justified(world, service, &old.id, applied.mutation))
 }
 
 /// The rollout that a host changes for, if it is being rolled back.
@@ -152,31 +159,36 @@ fn rolling_back(world: &World, host: HostIndex, service: ServiceIndex, fence: Fe
 }
 
 /// Whether the release is faulty, an operator has marked it as failed, or its process was killed externally.
-fn is_excused(world: &World, service: ServiceIndex, release: &ReleaseId, act: &Act) -> bool {
+fn is_quarantine_justified(
+    world: &World,
+    service: ServiceIndex,
+    release: &ReleaseId,
+    mutation: &Mutation,
+) -> bool {
     let spec = world.scenario.service(service);
     let release_spec = world.release_spec(service, release);
     // Only policies that have been in effect count.
     let was_in_effect = |number: usize| {
         number == 0
             || world.scenario.items.iter().any(|(at, item)| {
-                let set = matches!(item, Item::SetPolicy { service: of, policy } if (*of, *policy) == (service, number));
+                let set = matches!(item, Item::SetPolicy { service: target, policy } if (*target, *policy) == (service, number));
                 *at <= world.at && set
             })
     };
     // A report concerns its own host. Any other command can rest on earlier reports of any host.
-    let seen_on: Vec<HostIndex> = match act {
-        Act::Report { host, .. } => world.host_number(host).into_iter().collect(),
+    let hosts: Vec<HostIndex> = match mutation {
+        Mutation::Report { host, .. } => world.host_number(host).into_iter().collect(),
         _ => (0..world.hosts.len()).collect(),
     };
     let policies = spec.policies.iter().enumerate().filter(|(number, _)| was_in_effect(*number));
     let is_good = policies
         .into_iter()
-        .all(|(_, policy)| seen_on.iter().all(|host| release_spec.is_good_on(*host, policy)));
+        .all(|(_, policy)| hosts.iter().all(|host| release_spec.is_good_on(*host, policy)));
     let marked_failed = matches!(
-        act,
-        Act::Ask { request: Request::ResolveMigration { verdict: Resolution::Failed, .. }, .. }
+        mutation,
+        Mutation::Request { request: Request::ResolveMigration { verdict: Resolution::Failed, .. }, .. }
     );
     let killed = world.killed.contains(&(service, release.clone()));
     let had_wrong_secret = world.secrets.failed_untested.contains(&(service, release.clone()));
-    !is_good || marked_failed || killed || world.excuses(Exception::UntestedSecret, had_wrong_secret)
+    !is_good || marked_failed || killed || world.exempts(Exception::UntestedSecret, had_wrong_secret)
 }

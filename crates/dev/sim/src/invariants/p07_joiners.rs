@@ -1,9 +1,9 @@
-//! P7 joiners converge on the last completed release, or the new one once its canary wave has soaked; never on a failed
-//! or unproven one.
+//! P7 joiners: a new host gets the last completed release, or the release being rolled out once its canary wave has
+//! soaked. It never gets a failed or unproven release.
 
 use model::fleet::{Fleet, Outcome, PartState, Purpose, Rollout, RolloutPhase};
 
-use super::{Applied, Verdict, downtime::is_stop};
+use super::{AppliedEntry, Verdict, downtime::is_stop};
 use crate::{coverage::Exception, world::World};
 
 /// Whether a canary wave has soaked, or none of the rollout's original hosts is left.
@@ -13,8 +13,8 @@ fn accepts_joiners(rollout: &Rollout) -> bool {
     changed && soaked || rollout.parts.values().all(|part| part.state == PartState::Dropped)
 }
 
-pub(crate) fn on_entry(world: &World, applied: &Applied<'_>) -> Verdict {
-    let Applied { before, after, .. } = applied;
+pub(crate) fn on_entry(world: &World, applied: &AppliedEntry<'_>) -> Verdict {
+    let AppliedEntry { before, after, .. } = applied;
     for (name, service) in &after.services {
         let previous = before.services.get(name);
         let last = service.last_completed();
@@ -28,21 +28,22 @@ pub(crate) fn on_entry(world: &World, applied: &Applied<'_>) -> Verdict {
                     && previous.last_completed().map(|it| &it.id) == last.map(|it| &it.id)
             });
             if !proven.is_some_and(|rollout| rollout.is_proven())
-                && !world.excuses(Exception::SecretsWhileStopped, is_stored)
+                && !world.exempts(Exception::SecretsWhileStopped, is_stored)
             {
                 return Err(("P7", format!("{last:?} has completed, and no host has it")));
             }
         }
-        for (host, host_service) in after.declaring(name) {
+        for (host, host_service) in after.hosts_declaring(name) {
             let Some(change) =
                 host_service.change.as_ref().filter(|change| change.purpose == Purpose::Converge)
             else {
                 continue;
             };
-            let known = before.hosts.get(host).and_then(|record| record.services.get(name));
-            let new =
-                known.and_then(|known| known.change.as_ref()).is_none_or(|known| known.fence != change.fence);
-            if new && change.to.as_ref() != last && !is_stop(service, change) {
+            let recorded = before.hosts.get(host).and_then(|record| record.services.get(name));
+            let is_new = recorded
+                .and_then(|recorded| recorded.change.as_ref())
+                .is_none_or(|recorded| recorded.fence != change.fence);
+            if is_new && change.to.as_ref() != last && !is_stop(service, change) {
                 return Err((
                     "P7",
                     format!("{host} is to converge on {:?}, and {last:?} has completed", change.to),
@@ -63,7 +64,7 @@ fn check_no_early_joiner(world: &World, before: &Fleet, old: &Rollout, updated: 
     // A host that was stopped for the downtime does not count as new.
     let is_stopped = |host| {
         old.downtime.stopped
-            && before.declaring(name).any(|(it, host_service)| {
+            && before.hosts_declaring(name).any(|(it, host_service)| {
                 it == host
                     && host_service.counts_toward_capacity()
                     && host_service.current.is_none()
@@ -77,21 +78,24 @@ fn check_no_early_joiner(world: &World, before: &Fleet, old: &Rollout, updated: 
     // A stuck host serves nothing, and may hold the only slot.
     let is_stuck = |host| {
         let change = before
-            .declaring(name)
+            .hosts_declaring(name)
             .find(|(it, _)| *it == host)
             .and_then(|(_, host_service)| host_service.change.as_ref());
-        let place = world.host_number(host).zip(world.service_number(name));
-        place
-            .zip(change)
-            .is_some_and(|((host, service), change)| world.got_stuck.contains(&(host, service, change.fence)))
+        let indices = world.host_number(host).zip(world.service_number(name));
+        indices.zip(change).is_some_and(|((host, service), change)| {
+            world.stuck_grants.contains(&(host, service, change.fence))
+        })
     };
-    // Hosts that are present when staging begins take part, and later ones wait. The target of a rollback is proven.
-    let rolls = old.phase == RolloutPhase::Rolling && old.has_canary();
-    let mut early =
-        updated.parts.keys().filter(|host| rolls && !old.parts.contains_key(*host) && !accepts_joiners(old));
-    if let Some(joiner) = early.find(|host| {
-        !world.excuses(Exception::StoppedCanary, is_stopped(*host) && runs_nothing(*host))
-            && !world.excuses(Exception::StuckCanary, is_stuck(*host))
+    // Hosts that are present when staging begins take part, and later hosts wait for the canary. A rollback has no
+    // canary, because its target has already run.
+    let is_rolling = old.phase == RolloutPhase::Rolling && old.has_canary();
+    let mut early_joiners = updated
+        .parts
+        .keys()
+        .filter(|host| is_rolling && !old.parts.contains_key(*host) && !accepts_joiners(old));
+    if let Some(joiner) = early_joiners.find(|host| {
+        !world.exempts(Exception::StoppedCanary, is_stopped(*host) && runs_nothing(*host))
+            && !world.exempts(Exception::StuckCanary, is_stuck(*host))
     }) {
         return Err((
             "P7",

@@ -26,11 +26,11 @@ pub(crate) fn check_serving_after_boot(world: &World, host: HostIndex) -> Verdic
         let disk = &node.disks[service];
         let is_staged = disk.staged.contains(&serving.id) && !disk.corrupted.contains(&serving.id);
         let mut keepers = world.instances(world.front(host, service)).map(|instance| world.keeper(instance));
-        let runs = keepers.all(|keeper| match &keeper.runs {
+        let runs = keepers.all(|keeper| match &keeper.state {
             ProcessState::Running(process) => process.release == serving.id,
             // The keeper starts it again in a moment.
-            ProcessState::Exited { release, .. } => keeper.keep && *release == serving.id,
-            ProcessState::Nothing => false,
+            ProcessState::Exited { release, .. } => keeper.keep_running && *release == serving.id,
+            ProcessState::Stopped => false,
         });
         if is_good && is_staged && !runs {
             return Err(("P8", format!("h{host} was booted a while ago, and {} does not run", serving.id)));

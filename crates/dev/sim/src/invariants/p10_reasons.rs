@@ -1,19 +1,19 @@
 //! P10: every wait has a deadline and a reason.
 //!
-//! - A leader that plans nothing for an open rollout has a hold for it.
-//! - A host that was heard recently is never marked silent.
-//! - No lock goes to a host that may be long dead, which would block the others forever.
+//! - If a leader proposes nothing for an open rollout, it reports a hold that explains the wait.
+//! - A host that has reported recently is never marked silent.
+//! - No lock goes to a host that the leader has not heard from. A dead holder would block the other hosts forever.
 //! - No deadline of a rollout expires early, or during a pause.
 
 use std::collections::BTreeMap;
 
 use model::{
     RolloutId, ServiceName,
-    fleet::{Act, EventKind, Fleet, Halt, Halting, PartState, Rollout, RolloutPhase, Service, Step},
+    fleet::{EventKind, Fleet, Halt, HaltedPhase, Mutation, PartState, Rollout, RolloutPhase, Service, Step},
     planner::Hold,
 };
 
-use super::{Applied, Verdict};
+use super::{AppliedEntry, Verdict};
 use crate::{
     SimTime,
     scenario::{Item, ms},
@@ -49,7 +49,7 @@ impl Stopwatch {
 }
 
 pub(crate) fn check_plan(world: &World, leader: &Leader, fleet: &Fleet) -> Verdict {
-    if leader.leads() {
+    if leader.is_leader() {
         check_silent_hosts(world, leader)?;
     }
     check_grants(leader)?;
@@ -58,7 +58,7 @@ pub(crate) fn check_plan(world: &World, leader: &Leader, fleet: &Fleet) -> Verdi
     }
     for (name, service) in &fleet.services {
         for rollout in [service.active(), service.next()].into_iter().flatten() {
-            let has_hold = leader.holds.iter().any(|hold| hold.service == *name && is_about(hold, rollout));
+            let has_hold = leader.holds.iter().any(|hold| hold.service == *name && applies_to(hold, rollout));
             if !has_hold {
                 return Err((
                     "P10",
@@ -71,20 +71,20 @@ pub(crate) fn check_plan(world: &World, leader: &Leader, fleet: &Fleet) -> Verdi
 }
 
 /// Whether a hold names this rollout, or names no rollout and no host outside it.
-fn is_about(hold: &Hold, rollout: &Rollout) -> bool {
+fn applies_to(hold: &Hold, rollout: &Rollout) -> bool {
     match (hold.rollout, hold.why.host()) {
-        (Some(of), _) => of == rollout.id,
+        (Some(id), _) => id == rollout.id,
         (None, host) => host.is_none_or(|host| rollout.parts.contains_key(host)),
     }
 }
 
-/// Allows for clocks that run fast.
+/// The shortest true time in which a fast clock can measure `length`.
 fn lower_bound(length: std::time::Duration) -> SimTime {
     ms(length) * 9 / 10
 }
 
 impl Waits {
-    pub(crate) fn on_entry(&mut self, world: &World, applied: &Applied<'_>) -> Verdict {
+    pub(crate) fn on_entry(&mut self, world: &World, applied: &AppliedEntry<'_>) -> Verdict {
         let revision = applied.after.revision;
         for (name, service) in &applied.after.services {
             let Some(before) = applied.before.services.get(name) else { continue };
@@ -99,8 +99,8 @@ impl Waits {
                 continue;
             };
             let service = &applied.after.services[name];
-            let canary = applied.before.services[name].rollouts.get(&id).is_some_and(|rollout| {
-                // The last wave soaks only for alarms.
+            let needs_soak = applied.before.services[name].rollouts.get(&id).is_some_and(|rollout| {
+                // The last wave soaks only if the policy has alarms.
                 let is_last = !rollout.parts.values().any(|it| it.state == PartState::Pending);
                 rollout.has_canary() && !(is_last && service.policy.alarms.is_empty())
             });
@@ -108,7 +108,10 @@ impl Waits {
                 stopwatch.update(world.at, true);
                 stopwatch.elapsed
             });
-            if canary && elapsed < lower_bound(service.policy.wave_soak) && !changes_policy(world, name) {
+            if needs_soak
+                && elapsed < lower_bound(service.policy.wave_soak)
+                && !has_policy_changed(world, name)
+            {
                 return Err(("P10", format!("wave {wave} of {id} has soaked for {elapsed} ms only")));
             }
         }
@@ -131,7 +134,7 @@ impl Waits {
         }
         let expired = matches!(
             &rollout.phase,
-            RolloutPhase::Halted { during: Halting::Staging, why: Halt::NotStaged { .. } }
+            RolloutPhase::Halted { during: HaltedPhase::Staging, why: Halt::NotStaged { .. } }
         );
         if expired
             && previous == Some(&RolloutPhase::Staging)
@@ -139,7 +142,7 @@ impl Waits {
         {
             stopwatch.update(at, true);
             if stopwatch.elapsed < lower_bound(service.policy.deadlines.stage)
-                && !changes_policy(world, &rollout.service)
+                && !has_policy_changed(world, &rollout.service)
             {
                 return Err(("P10", format!("{id} is halted after {} ms of staging", stopwatch.elapsed)));
             }
@@ -167,18 +170,18 @@ fn wave_is_done(rollout: &Rollout) -> bool {
     wave.is_some() && !parts.any(|part| matches!(part.state, PartState::Pending | PartState::Changing))
 }
 
-/// A deadline follows the policy in effect when it expires.
-fn changes_policy(world: &World, name: &ServiceName) -> bool {
-    let of = world.service_number(name);
+/// Whether the service's policy has been replaced. A deadline follows the policy in effect when it expires.
+fn has_policy_changed(world: &World, name: &ServiceName) -> bool {
+    let index = world.service_number(name);
     world.scenario.items.iter().any(|(at, item)| {
-        *at <= world.at && matches!(item, Item::SetPolicy { service, .. } if Some(*service) == of)
+        *at <= world.at && matches!(item, Item::SetPolicy { service, .. } if Some(*service) == index)
     })
 }
 
 /// A leader grants locks only to hosts that it has heard from.
 fn check_grants(leader: &Leader) -> Verdict {
-    let planned = leader.todo().filter_map(|act| match act {
-        Act::Plan { steps, .. } => Some(steps),
+    let planned = leader.pending().filter_map(|mutation| match mutation {
+        Mutation::Plan { steps, .. } => Some(steps),
         _ => None,
     });
     for step in planned.flatten() {
@@ -191,7 +194,7 @@ fn check_grants(leader: &Leader) -> Verdict {
         else {
             continue;
         };
-        if !leader.sightings.heard(host) {
+        if !leader.sightings.has_reported(host) {
             return Err(("P10", format!("{host} is given a lock by a leader that has never heard it")));
         }
     }
@@ -199,11 +202,13 @@ fn check_grants(leader: &Leader) -> Verdict {
 }
 
 fn check_silent_hosts(world: &World, leader: &Leader) -> Verdict {
-    for act in leader.todo() {
-        let Act::Silent { host } = act else { continue };
-        let heard = world.host_number(host).and_then(|host| world.hosts[host].heard);
-        if let Some(heard) = heard.filter(|heard| world.at < heard + lower_bound(SILENT_AFTER)) {
-            let ago = world.at - heard;
+    for mutation in leader.pending() {
+        let Mutation::MarkSilent { host } = mutation else { continue };
+        let last_seen = world.host_number(host).and_then(|host| world.hosts[host].last_seen);
+        if let Some(last_seen) =
+            last_seen.filter(|last_seen| world.at < last_seen + lower_bound(SILENT_AFTER))
+        {
+            let ago = world.at - last_seen;
             return Err(("P10", format!("{host} is marked silent, but was heard {ago} ms ago")));
         }
     }

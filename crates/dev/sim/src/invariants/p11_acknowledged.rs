@@ -2,28 +2,28 @@
 
 use std::collections::BTreeMap;
 
-use model::fleet::{Act, Operator, Reply, Request};
+use model::fleet::{Mutation, Operator, Reply, Request};
 
-use super::{Applied, Verdict};
+use super::{AppliedEntry, Verdict};
 use crate::world::World;
 
 #[derive(Default)]
-pub(crate) struct Acknowledged {
+pub(crate) struct Acknowledgements {
     /// The first reply to each proposal.
     replies: BTreeMap<(String, u64), Reply>,
 }
 
-impl Acknowledged {
+impl Acknowledgements {
     /// A duplicate proposal changes nothing, and gets the original reply.
-    pub(crate) fn on_entry(&mut self, applied: &Applied<'_>) -> Verdict {
-        let Applied { before, after, command, reply, .. } = applied;
+    pub(crate) fn on_entry(&mut self, applied: &AppliedEntry<'_>) -> Verdict {
+        let AppliedEntry { before, after, command, reply, .. } = applied;
         let key = (command.proposer.clone(), command.sequence);
         if let Some(first) = self.replies.get(&key) {
-            let same = before.services == after.services && before.hosts == after.hosts;
+            let is_unchanged = before.services == after.services && before.hosts == after.hosts;
             // Later proposals may have evicted the original reply. The duplicate is then refused.
-            let answered = first == *reply || matches!(reply, Reply::Refused(_));
-            if !same || !answered {
-                return Err(("P11", format!("{:?} is a duplicate, but was applied again", command.act)));
+            let is_valid_reply = first == *reply || matches!(reply, Reply::Refused(_));
+            if !is_unchanged || !is_valid_reply {
+                return Err(("P11", format!("{:?} is a duplicate, but was applied again", command.mutation)));
             }
             return Ok(());
         }
@@ -32,21 +32,23 @@ impl Acknowledged {
     }
 }
 
-fn check_push_joins(applied: &Applied<'_>) -> Verdict {
-    let Act::Ask { service, request: Request::Push { release, options, .. }, by } = applied.act else {
+fn check_push_joins(applied: &AppliedEntry<'_>) -> Verdict {
+    let Mutation::Request { service, request: Request::Push { release, options, .. }, by } = applied.mutation
+    else {
         return Ok(());
     };
     let Some(service) = applied.before.services.get(service) else { return Ok(()) };
     let targets_release =
         |rollout: &model::fleet::Rollout| rollout.target.as_ref().is_some_and(|it| it.has_same_code(release));
-    let moving = service.active().is_some_and(|active| !active.is_undo() && targets_release(active));
-    let target = match service.next() {
+    let is_active_target =
+        service.active().is_some_and(|active| !active.is_undo() && targets_release(active));
+    let is_target = match service.next() {
         Some(next) => targets_release(next),
-        None => moving,
+        None => is_active_target,
     };
     // A joint push replaces a halted rollout of one of its services, and an older client's rollback replaces a push.
     let is_rollback = by.reason.starts_with(Operator::LEGACY_ROLLBACK_PREFIX);
-    if target && !is_rollback && options.also.is_empty() && matches!(applied.reply, Reply::Accepted(_)) {
+    if is_target && !is_rollback && options.also.is_empty() && matches!(applied.reply, Reply::Accepted(_)) {
         return Err((
             "P11",
             format!("{} is the target already, and its push began another rollout", release.id),
@@ -57,7 +59,7 @@ fn check_push_joins(applied: &Applied<'_>) -> Verdict {
 
 /// Every acknowledged push has a rollout that has ended.
 pub(crate) fn check_settled(world: &World) -> Verdict {
-    for pushed in &world.pushed {
+    for pushed in &world.pushes {
         let Some(acknowledged) = pushed.acknowledged else { continue };
         let service = &world.fleet.services[&world.services[pushed.service]];
         let oldest = service.rollouts.keys().next();

@@ -2,10 +2,10 @@
 
 use model::fleet::{Availability, EventKind, Outcome, PartState, Rollout, RolloutPhase, Service};
 
-use super::{Applied, Verdict, overridden::Overridden};
+use super::{AppliedEntry, Verdict, overridden::Overrides};
 use crate::{ServiceIndex, coverage::Exception, scenario::Defect, world::World};
 
-pub(crate) fn on_entry(world: &World, overridden: &Overridden, applied: &Applied<'_>) -> Verdict {
+pub(crate) fn on_entry(world: &World, overrides: &Overrides, applied: &AppliedEntry<'_>) -> Verdict {
     let revision = applied.after.revision;
     for event in applied.after.events.iter().rev().take_while(|event| event.revision == revision) {
         let (EventKind::RolloutEnded { outcome }, Some(name), Some(id)) =
@@ -19,29 +19,29 @@ pub(crate) fn on_entry(world: &World, overridden: &Overridden, applied: &Applied
         };
         let Some(rollout) = service.rollouts.get(&id) else { continue };
         check_exit_code(outcome)?;
-        check_outcome(world, overridden, number, service, rollout, outcome)?;
+        check_outcome(world, overrides, number, service, rollout, outcome)?;
     }
     Ok(())
 }
 
-/// The table of exit codes.
+/// Checks that the outcome has its documented exit code.
 fn check_exit_code(outcome: &Outcome) -> Verdict {
-    let wanted = match outcome {
+    let expected = match outcome {
         Outcome::Completed => 0,
         Outcome::FailedInMigration | Outcome::Failed | Outcome::RolledBack | Outcome::Aborted => 1,
         Outcome::RollbackFailed => 2,
         Outcome::Superseded { .. } => 4,
     };
-    if outcome.exit_code() == wanted {
+    if outcome.exit_code() == expected {
         return Ok(());
     }
-    Err(("P12", format!("{} ends with {}", outcome.word(), outcome.exit_code())))
+    Err(("P12", format!("{} ends with {}", outcome.label(), outcome.exit_code())))
 }
 
 /// No participating host still serves the release that was rolled back.
 fn check_rolled_back(
     world: &World,
-    overridden: &Overridden,
+    overrides: &Overrides,
     number: ServiceIndex,
     rollout: &Rollout,
 ) -> Verdict {
@@ -54,7 +54,7 @@ fn check_rolled_back(
                 && host_service.parked.is_none()
                 && host_service.availability == Availability::In
         });
-        let index = world.host_number(host).filter(|index| counts && !overridden.contains(number, *index));
+        let index = world.host_number(host).filter(|index| counts && !overrides.contains(number, *index));
         let index = index.filter(|index| world.is_recorded_machine(*index));
         let Some(index) = index else { continue };
         let ledger = &world.hosts[index].disks[number].ledger;
@@ -68,7 +68,7 @@ fn check_rolled_back(
     Ok(())
 }
 
-/// A release that is faulty on every host fails before it has soaked anywhere.
+/// A rollout must not complete if its release is faulty on every host.
 fn check_release_works(world: &World, number: ServiceIndex, rollout: &Rollout) -> Verdict {
     let Some(target) = rollout.target.as_ref().filter(|_| world.scenario.service(number).probe) else {
         return Ok(());
@@ -82,8 +82,8 @@ fn check_release_works(world: &World, number: ServiceIndex, rollout: &Rollout) -
     }
 }
 
-/// The cause of an undo, if it is not the service's own failure: an alarm fired, or another service of the joint push
-/// ended first. Earlier failures were then tolerated.
+/// The cause of an undo, if it is not a host failure of this service: an alarm fired, or another service of the joint
+/// push ended first. Any earlier host failures were then within the tolerance, and quarantine nothing.
 fn other_cause(world: &World, rollout: &Rollout) -> Option<Exception> {
     let mut cause = None;
     for event in world.fleet.events.iter().filter(|event| event.rollout == Some(rollout.id)) {
@@ -91,7 +91,7 @@ fn other_cause(world: &World, rollout: &Rollout) -> Option<Exception> {
         match &event.kind {
             EventKind::AlarmFired { .. } if is_own => cause = Some(Exception::Alarm),
             EventKind::Resumed { .. } if is_own => cause = None,
-            EventKind::RolloutMoved { phase: RolloutPhase::RollingBack { .. } }
+            EventKind::RolloutPhaseChanged { phase: RolloutPhase::RollingBack { .. } }
             | EventKind::RolloutEnded { .. } => {
                 if is_own {
                     break;
@@ -106,7 +106,7 @@ fn other_cause(world: &World, rollout: &Rollout) -> Option<Exception> {
 
 fn check_outcome(
     world: &World,
-    overridden: &Overridden,
+    overrides: &Overrides,
     number: ServiceIndex,
     service: &Service,
     rollout: &Rollout,
@@ -115,7 +115,7 @@ fn check_outcome(
     let quarantined =
         rollout.target.as_ref().is_some_and(|target| service.quarantine.contains_key(&target.id));
     let target = rollout.target.as_ref();
-    let released = target.is_some_and(|target| overridden.was_released(number, &target.id));
+    let unquarantined = target.is_some_and(|target| overrides.was_unquarantined(number, &target.id));
     match outcome {
         Outcome::Completed => {
             check_release_works(world, number, rollout)?;
@@ -123,11 +123,11 @@ fn check_outcome(
             if let Some((host, part)) = rollout.parts.iter().find(|(_, part)| open(part.state)) {
                 return Err((
                     "P12",
-                    format!("{} has completed, and {host} is {}", rollout.id, part.state.word()),
+                    format!("{} has completed, and {host} is {}", rollout.id, part.state.label()),
                 ));
             }
             for (host, _) in rollout.parts.iter().filter(|(_, part)| part.state == PartState::Changed) {
-                let host = world.host_number(host).filter(|host| !overridden.contains(number, *host));
+                let host = world.host_number(host).filter(|host| !overrides.contains(number, *host));
                 let Some(host) = host.filter(|host| world.is_recorded_machine(*host)) else { continue };
                 let node = &world.hosts[host];
                 let ledger = &node.disks[number].ledger;
@@ -143,16 +143,17 @@ fn check_outcome(
             if !quarantined
                 && !rollout.changes_secrets()
                 && !rollout.failures.is_empty()
-                && !released
-                && !other_cause(world, rollout).is_some_and(|cause| world.excuses(cause, true))
+                && !unquarantined
+                && !other_cause(world, rollout).is_some_and(|cause| world.exempts(cause, true))
             {
                 let text =
                     format!("{} was rolled back after a failure, and its release may be used", rollout.id);
                 return Err(("P12", text));
             }
-            check_rolled_back(world, overridden, number, rollout)
+            check_rolled_back(world, overrides, number, rollout)
         }
-        // The last completed release is not quarantined, because the fleet runs it. Only the new host lacks it.
+        // The last completed release is not quarantined if its migration fails on a new host, because the other hosts
+        // already run it.
         Outcome::FailedInMigration
             if !quarantined && service.last_completed().map(|it| &it.id) != target.map(|it| &it.id) =>
         {

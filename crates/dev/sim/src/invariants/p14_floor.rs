@@ -1,13 +1,14 @@
-//! P14 floor: no process of a release runs after a migration or contract that it does not survive has started.
+//! P14 floor: once a migration or contract has started, no release that is incompatible with it runs.
 //!
-//! This is the state of the database itself. Only programs that really start, and restores, change it.
+//! The check tracks the real database, not the fleet's record. Only restores, and migrations and contracts that really
+//! start, change the database.
 
 use model::{
     Fence, Release, ReleaseId, Revision,
     fleet::{Request, Task},
 };
 
-use super::{Applied, Verdict};
+use super::{AppliedEntry, Verdict};
 use crate::world::{Instance, World};
 
 #[derive(Default)]
@@ -18,7 +19,7 @@ pub(crate) struct Floor {
 }
 
 impl Floor {
-    pub(crate) fn on_entry(&mut self, world: &World, applied: &Applied<'_>) {
+    pub(crate) fn on_entry(&mut self, world: &World, applied: &AppliedEntry<'_>) {
         if let Some(Request::RecordRestore { .. }) = applied.request() {
             self.oldest = world.storage.data.oldest;
             self.restored = applied.after.revision;
@@ -30,7 +31,8 @@ impl Floor {
     }
 
     pub(crate) fn on_task_start(&mut self, release: &Release, fence: Fence, task: Task) {
-        // A grant outlives a restore only if the operator broke its lock, which says that its holder is dead.
+        // Ignore a task that was granted before the last restore. The operator must have broken its lock, and so has
+        // declared its host dead.
         let Some(schema) = release.schema.filter(|_| self.restored < fence.revision) else { return };
         self.oldest = self.oldest.max(match task {
             Task::Migrate => schema.tolerates,

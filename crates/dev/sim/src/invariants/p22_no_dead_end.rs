@@ -6,7 +6,7 @@ use model::{advice::Remedy, fleet::Refusal, planner::Hold};
 use super::Verdict;
 use crate::{SimTime, world::World};
 
-/// Includes refused commands. The operator chooses at random, so this is well above the shortest way out.
+/// Includes refused commands. The operator chooses at random, so this is well above the shortest recovery.
 const MAX_COMMANDS: u32 = 40;
 const MAX_TIME: SimTime = 20 * 60 * 1000;
 
@@ -24,7 +24,7 @@ pub(crate) fn has_recovered(world: &World, holds: &[Hold]) -> bool {
 }
 
 pub(crate) fn is_overdue(world: &World) -> bool {
-    world.on_call.commands > MAX_COMMANDS || world.scenario.ends() + MAX_TIME < world.at
+    world.on_call.commands > MAX_COMMANDS || world.scenario.end_time() + MAX_TIME < world.at
 }
 
 pub(crate) fn refused_without_hint(remedy: &Remedy, refusal: &Refusal) -> Verdict {

@@ -10,7 +10,7 @@ use crate::{HostIndex, ServiceIndex, world::World};
 
 #[derive(Default)]
 pub(crate) struct Secrets {
-    /// The version of the last start of each release under a fence.
+    /// The secrets version with which each release was last started under a grant.
     started: BTreeMap<(HostIndex, ServiceIndex, Fence, ReleaseId), Option<Fence>>,
 }
 

@@ -1,19 +1,19 @@
-//! P24: a due time starts at most once, and a job never overlaps itself. Jobs also respect the database, and run again
-//! after the faults.
+//! P24 jobs: a job starts at most once per due time, and never overlaps itself. It does not start during a migration or
+//! run on an incompatible database, and it runs again after the faults end.
 //!
-//! A run counts as started from the entry that allows it, because no host can start a process at that very moment.
+//! The start conditions are checked at the log entry that allows a run, because its process always starts a bit later.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use model::{
     Fence, JobName, Release, ServiceName,
     definition::Schedule,
-    fleet::{Act, Fleet, JobReport, JobRun, JobTrigger, Lock, Obstacle, Report, Request, Rollout, Task},
-    planner::{Why, jobs::MAX_CLOCK_SKEW_MS},
+    fleet::{Fleet, JobReport, JobRun, JobTrigger, Lock, Mutation, Obstacle, Report, Request, Rollout, Task},
+    planner::{HoldReason, jobs::MAX_CLOCK_SKEW_MS},
     time::WallTime,
 };
 
-use super::{Applied, Verdict, downtime::Downtime, p14_floor::Floor};
+use super::{AppliedEntry, Verdict, downtime::Downtime, p14_floor::Floor};
 use crate::{
     ServiceIndex,
     coverage::Exception,
@@ -26,7 +26,7 @@ use crate::{
 #[derive(Default)]
 pub(crate) struct Jobs {
     /// The locks of jobs and migrations that an operator broke.
-    broken: BTreeSet<Fence>,
+    broken_locks: BTreeSet<Fence>,
     /// The true time at which each schedule was first deployed.
     deployed: BTreeMap<(ServiceName, JobName, Schedule), WallTime>,
 }
@@ -35,37 +35,39 @@ fn violation(run: &JobRun, text: &str) -> Verdict {
     Err(("P24", format!("the job {} on {} ({:?}) {text}", run.job, run.host, run.trigger)))
 }
 
-/// The programs that really run on the service's database.
+/// The migrations, contracts and backups that really run on the service's database.
 fn tasks(world: &World, service: ServiceIndex) -> impl Iterator<Item = (Task, Fence)> {
     let instances = |service| (0..world.hosts.len()).map(move |host| Instance::first(host, service));
     let runs = world
         .scenario
-        .sharing(service)
+        .sharing_database(service)
         .flat_map(instances)
         .filter_map(|it| world.keeper(it).migration.as_ref());
     runs.filter(|run| run.end.is_none()).map(|run| (run.task, run.fence))
 }
 
-/// A recovery has lost the run's start, and a wrong clock puts its due time after the recovery.
+/// Whether a due time may run twice: `cluster recover` has lost the record of the first start, and a wrong clock puts
+/// the due time after the recovery.
 fn may_repeat(world: &World, run: &JobRun, due: WallTime) -> bool {
     let recovered = world.jobs.lost_starts.get(&run.fence);
-    world.excuses(Exception::LostStart, recovered.is_some_and(|at| due.0 + world.jobs.max_lag > at.0))
+    world.exempts(Exception::LostStart, recovered.is_some_and(|at| due.0 + world.jobs.max_lag > at.0))
 }
 
 impl Jobs {
-    fn is_broken(&self, world: &World, exception: Exception, fence: Fence) -> bool {
-        world.excuses(exception, self.broken.contains(&fence))
+    fn is_lock_broken(&self, world: &World, exception: Exception, fence: Fence) -> bool {
+        world.exempts(exception, self.broken_locks.contains(&fence))
     }
 
-    pub(crate) fn on_entry(&mut self, world: &World, applied: &Applied<'_>) -> Verdict {
+    pub(crate) fn on_entry(&mut self, world: &World, applied: &AppliedEntry<'_>) -> Verdict {
         if let Some(Request::BreakGrant { lock: Lock::Job(_) | Lock::Migration, fence }) = applied.request() {
-            self.broken.insert(*fence);
+            self.broken_locks.insert(*fence);
         }
         for job in world.services.iter().flat_map(|name| applied.after.defined_jobs(name)) {
             let key = (job.service.clone(), job.name.clone(), job.schedule.clone());
             self.deployed.entry(key).or_insert_with(|| world.true_wall());
         }
-        if let Act::Report { service, report: Report::Job(JobReport::Start { job, .. }), .. } = applied.act
+        if let Mutation::Report { service, report: Report::Job(JobReport::Start { job, .. }), .. } =
+            applied.mutation
             && let Some(number) = world.service_number(service)
             && let Some(run) = applied.after.services[service].jobs.get(job).and_then(|it| it.running())
             && applied.before.services[service].jobs[job].running().is_none()
@@ -79,7 +81,7 @@ impl Jobs {
     fn check_service(&self, world: &World, number: ServiceIndex, run: &JobRun) -> Verdict {
         let Some(service) = world.service_record(number) else { return Ok(()) };
         if tasks(world, number)
-            .any(|(_, fence)| !self.is_broken(world, Exception::BrokenMigrationLock, fence))
+            .any(|(_, fence)| !self.is_lock_broken(world, Exception::BrokenMigrationLock, fence))
         {
             violation(run, "starts during a migration")
         } else if service.stopped.is_some() {
@@ -102,11 +104,11 @@ impl Jobs {
         if due_times(&job.schedule, run.granted_at).latest != Some(due) {
             violation(run, "was not the latest due time at its grant")
         } else if due < deployed
-            && !world.excuses(Exception::ClockBehind, due.0 + world.jobs.max_lag >= deployed.0)
+            && !world.exempts(Exception::ClockBehind, due.0 + world.jobs.max_lag >= deployed.0)
         {
             violation(run, "was due before its schedule was deployed")
         } else if due.0 > world.true_wall().0 + MAX_CLOCK_SKEW_MS
-            && !world.excuses(Exception::ClocksAhead, world.jobs.was_majority_ahead)
+            && !world.exempts(Exception::ClocksAhead, world.jobs.was_majority_ahead)
         {
             violation(run, "starts long before it is due")
         } else {
@@ -127,8 +129,8 @@ impl Jobs {
                 return violation(run, "starts twice");
             }
             let fences = [other.run.fence, run.fence];
-            if other.ends > world.at
-                && !fences.iter().any(|it| self.is_broken(world, Exception::BrokenJobLock, *it))
+            if other.ends_at > world.at
+                && !fences.iter().any(|it| self.is_lock_broken(world, Exception::BrokenJobLock, *it))
             {
                 return violation(run, &format!("overlaps its run on h{}", other.host));
             }
@@ -136,7 +138,7 @@ impl Jobs {
         Ok(())
     }
 
-    /// Checks a running job against the database. `starting` is a program that is about to start on it.
+    /// Checks a running job against the database. `starting` is a database task that is about to start.
     pub(crate) fn check_running(
         &self,
         world: &World,
@@ -147,31 +149,32 @@ impl Jobs {
         let run = &process.run;
         let mut exclusive = tasks(world, process.service)
             .chain(starting)
-            .filter(|(task, fence)| *task == Task::Contract || downtime.is_for(*fence));
-        let verdict =
-            if exclusive.any(|(_, fence)| !self.is_broken(world, Exception::BrokenMigrationLock, fence)) {
-                violation(run, "runs during a contract, or the migration of a downtime")
-            } else if floor
-                .check_running(world, Instance::first(process.host, process.service), &run.release.id)
-                .is_err()
-            {
-                violation(run, "runs below the floor")
-            } else {
-                return Ok(());
-            };
-        if self.is_broken(world, Exception::BrokenJobLock, run.fence) { Ok(()) } else { verdict }
+            .filter(|(task, fence)| *task == Task::Contract || downtime.covers_migration(*fence));
+        let verdict = if exclusive
+            .any(|(_, fence)| !self.is_lock_broken(world, Exception::BrokenMigrationLock, fence))
+        {
+            violation(run, "runs during a contract, or the migration of a downtime")
+        } else if floor
+            .check_running(world, Instance::first(process.host, process.service), &run.release.id)
+            .is_err()
+        {
+            violation(run, "runs below the floor")
+        } else {
+            return Ok(());
+        };
+        if self.is_lock_broken(world, Exception::BrokenJobLock, run.fence) { Ok(()) } else { verdict }
     }
 }
 
 /// A rollback never waits for a job.
 pub(crate) fn check_plan(leader: &Leader, fleet: &Fleet) -> Verdict {
     for hold in &leader.holds {
-        if let Why::Blocked { obstacle } = &hold.why
+        if let HoldReason::Blocked { obstacle } = &hold.why
             && let Obstacle::JobRunning { .. }
             | Obstacle::JobHostSilent { .. }
             | Obstacle::JobsUnreported { .. } = obstacle
             && let Some(id) = hold.rollout
-            && fleet.services[&hold.service].rollouts.get(&id).is_some_and(|it| Rollout::goes_back(it))
+            && fleet.services[&hold.service].rollouts.get(&id).is_some_and(|it| Rollout::is_rollback(it))
         {
             return Err(("P24", format!("the rollback {id} waits: {obstacle}")));
         }
@@ -180,10 +183,10 @@ pub(crate) fn check_plan(leader: &Leader, fleet: &Fleet) -> Verdict {
 }
 
 /// A job that could run, and has not run on schedule since the faults ended.
-pub(crate) fn overdue(world: &World) -> Option<&JobName> {
-    let healed = world.scenario.ends();
+pub(crate) fn overdue_job(world: &World) -> Option<&JobName> {
+    let faults_ended_at = world.scenario.end_time();
     let has_run = |job: &JobName| {
-        let mut recent = world.jobs.processes.iter().filter(|process| process.began > healed);
+        let mut recent = world.jobs.processes.iter().filter(|process| process.started_at > faults_ended_at);
         recent.any(|it| it.run.job == *job && matches!(it.run.trigger, JobTrigger::Due(_)))
     };
     world.services.iter().enumerate().find_map(|(number, name)| {
@@ -196,7 +199,8 @@ pub(crate) fn overdue(world: &World) -> Option<&JobName> {
 fn cannot_run(world: &World, number: ServiceIndex, release: &Release) -> bool {
     let name = &world.services[number];
     let service = &world.fleet.services[name];
-    let included = world.fleet.declaring(name).filter(|(_, here)| here.excluded.is_none());
+    let included =
+        world.fleet.hosts_declaring(name).filter(|(_, host_service)| host_service.excluded.is_none());
     let has_host = included.filter_map(|(host, _)| world.host_number(host)).any(|host| {
         !world.jobs.opted_out.contains(&(host, number))
             && world.is_in_service(host, number)
@@ -205,7 +209,7 @@ fn cannot_run(world: &World, number: ServiceIndex, release: &Release) -> bool {
     });
     let is_unfit =
         !service.allows(release) || service.is_ahead(release) || service.quarantine.contains_key(&release.id);
-    world.excuses(Exception::NoJobHost, !has_host)
-        || world.excuses(Exception::UnfitJobRelease, is_unfit)
-        || world.excuses(Exception::ClocksAhead, world.jobs.was_majority_ahead)
+    world.exempts(Exception::NoJobHost, !has_host)
+        || world.exempts(Exception::UnfitJobRelease, is_unfit)
+        || world.exempts(Exception::ClocksAhead, world.jobs.was_majority_ahead)
 }

@@ -4,22 +4,25 @@
 use std::sync::Arc;
 
 use model::fleet::{
-    Act, Change, Fleet, HostService, MigrationEnd, MigrationState, PartState, Purpose, Report, Request,
+    Change, Fleet, HostService, MigrationEnd, MigrationState, Mutation, PartState, Purpose, Report, Request,
     Rollout, RolloutPhase, Service, Task, Verdict as Resolution,
 };
 
-use super::{Applied, Verdict, downtime::is_stop};
+use super::{AppliedEntry, Verdict, downtime::is_stop};
 
-pub(crate) fn on_entry(applied: &Applied<'_>) -> Verdict {
-    let Applied { before, after, act, .. } = applied;
+pub(crate) fn on_entry(applied: &AppliedEntry<'_>) -> Verdict {
+    let AppliedEntry { before, after, mutation, .. } = applied;
     for (name, service) in &after.services {
         if let Some(previous) = before.services.get(name) {
-            check_migrations(previous, service, act).map_err(|text| ("P2", text))?;
+            check_migrations(previous, service, mutation).map_err(|text| ("P2", text))?;
         }
-        for (host, host_service) in after.declaring(name) {
+        for (host, host_service) in after.hosts_declaring(name) {
             let previous = before.hosts.get(host).and_then(|record| record.services.get(name));
-            let known = previous.and_then(|previous| previous.change.as_ref()).map(|change| change.fence);
-            if let Some(granted) = host_service.change.as_ref().filter(|change| Some(change.fence) != known) {
+            let previous_fence =
+                previous.and_then(|previous| previous.change.as_ref()).map(|change| change.fence);
+            if let Some(granted) =
+                host_service.change.as_ref().filter(|change| Some(change.fence) != previous_fence)
+            {
                 check_grant(service, host, host_service, granted)?;
             }
         }
@@ -31,22 +34,24 @@ pub(crate) fn on_entry(applied: &Applied<'_>) -> Verdict {
 }
 
 /// A migration never restarts automatically.
-fn check_migrations(before: &Service, after: &Service, act: &Act) -> Result<(), String> {
+fn check_migrations(before: &Service, after: &Service, mutation: &Mutation) -> Result<(), String> {
     let mut running = 0;
-    for (release, known) in &after.migrations {
+    for (release, migration) in &after.migrations {
         let previous = before.migrations.get(release);
         running +=
-            known.states().filter(|(_, state)| matches!(state, MigrationState::Running { .. })).count();
-        if previous.is_some_and(|previous| Arc::ptr_eq(previous, known)) {
+            migration.states().filter(|(_, state)| matches!(state, MigrationState::Running { .. })).count();
+        if previous.is_some_and(|previous| Arc::ptr_eq(previous, migration)) {
             continue;
         }
-        for (host, state) in known.states() {
-            let was = previous
-                .and_then(|previous| previous.states().find(|(of, _)| *of == host))
+        for (host, state) in migration.states() {
+            let previous_state = previous
+                .and_then(|previous| previous.states().find(|(other, _)| *other == host))
                 .map(|(_, state)| state);
-            let was = was.unwrap_or(&MigrationState::Never);
-            if !is_valid_transition(was, state, act) {
-                return Err(format!("the migration of {release} was {was}, and is {state} after {act:?}"));
+            let previous_state = previous_state.unwrap_or(&MigrationState::Never);
+            if !is_valid_transition(previous_state, state, mutation) {
+                return Err(format!(
+                    "the migration of {release} was {previous_state}, and is {state} after {mutation:?}"
+                ));
             }
         }
     }
@@ -56,10 +61,10 @@ fn check_migrations(before: &Service, after: &Service, act: &Act) -> Result<(), 
     Ok(())
 }
 
-fn is_valid_transition(before: &MigrationState, after: &MigrationState, act: &Act) -> bool {
+fn is_valid_transition(before: &MigrationState, after: &MigrationState, mutation: &Mutation) -> bool {
     let is_retry = matches!(
-        act,
-        Act::Ask {
+        mutation,
+        Mutation::Request {
             request: Request::ResolveMigration { verdict: Resolution::Retry, .. }
                 | Request::ReleaseQuarantine { .. }
                 | Request::RetryMigration { .. },
@@ -67,14 +72,14 @@ fn is_valid_transition(before: &MigrationState, after: &MigrationState, act: &Ac
         }
     );
     let not_started = matches!(
-        act,
-        Act::Report { report: Report::MigrationEnded { end: MigrationEnd::NotStarted { .. }, .. }, .. }
+        mutation,
+        Mutation::Report { report: Report::MigrationEnded { end: MigrationEnd::NotStarted { .. }, .. }, .. }
     );
     match (before, after) {
         (_, MigrationState::Never)
             if matches!(
-                act,
-                Act::Ask { request: Request::SetSchema { .. } | Request::RecordRestore { .. }, .. }
+                mutation,
+                Mutation::Request { request: Request::SetSchema { .. } | Request::RecordRestore { .. }, .. }
             ) =>
         {
             true
@@ -123,13 +128,13 @@ fn check_parts(fleet: &Fleet, active: &Rollout) -> Verdict {
         let host_service = fleet.hosts.get(host).and_then(|record| record.services.get(&active.service));
         let change = host_service.and_then(|host_service| host_service.change.as_ref());
         let is_for_rollout = change.is_some_and(|change| change.purpose == Purpose::Rollout(active.id));
-        let fits = match part.state {
+        let is_consistent = match part.state {
             PartState::Changing => is_for_rollout,
             PartState::Pending | PartState::Changed => !is_for_rollout,
             PartState::Failed | PartState::Dropped => true,
         };
-        if !fits {
-            let state = part.state.word();
+        if !is_consistent {
+            let state = part.state.label();
             return Err(("P10", format!("the part of {host} in {} is {state}: {change:?}", active.id)));
         }
         let is_ineligible = host_service

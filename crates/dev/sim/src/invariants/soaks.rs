@@ -8,7 +8,7 @@ use model::{
     policy::AfterCanary,
 };
 
-use super::Applied;
+use super::AppliedEntry;
 use crate::{
     HostIndex, ServiceIndex,
     coverage::Exception,
@@ -16,30 +16,34 @@ use crate::{
 };
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Shortcut {
+enum SoakExemption {
     PastCanary,
     Together,
     Urgent,
 }
 
 #[derive(Default)]
-pub(crate) struct Soaks(BTreeMap<(ServiceIndex, HostIndex, Fence), Shortcut>);
+pub(crate) struct Soaks(BTreeMap<(ServiceIndex, HostIndex, Fence), SoakExemption>);
 
 impl Soaks {
-    pub(crate) fn on_entry(&mut self, world: &World, applied: &Applied<'_>) {
+    pub(crate) fn on_entry(&mut self, world: &World, applied: &AppliedEntry<'_>) {
         for (name, service) in &applied.after.services {
-            for (host, host_service) in applied.after.declaring(name) {
+            for (host, host_service) in applied.after.hosts_declaring(name) {
                 let Some(change) = &host_service.change else { continue };
                 let Some((number, host)) = world.service_number(name).zip(world.host_number(host)) else {
                     continue;
                 };
                 let key = (number, host, change.fence);
                 if service.active().is_some_and(|active| is_urgent(world, active)) {
-                    self.0.insert(key, Shortcut::Urgent);
+                    self.0.insert(key, SoakExemption::Urgent);
                 } else if applied.new_change(host_service).is_some() && is_past_canary(service, change) {
                     self.0.insert(
                         key,
-                        if change.order.replaces() { Shortcut::PastCanary } else { Shortcut::Together },
+                        if change.order.replaces() {
+                            SoakExemption::PastCanary
+                        } else {
+                            SoakExemption::Together
+                        },
                     );
                 }
             }
@@ -54,12 +58,12 @@ impl Soaks {
         policy_soak: Duration,
         release: &Release,
     ) -> Duration {
-        let Some(&shortcut) = self.0.get(&(instance.service, instance.host, fence)) else {
+        let Some(&exemption) = self.0.get(&(instance.service, instance.host, fence)) else {
             return policy_soak.max(release.soak(&world.services[instance.service]));
         };
         let is_skipped = !world.scenario.service(instance.service).has_target_group
-            && (world.excuses(Exception::SoakTogether, shortcut == Shortcut::Together)
-                || world.excuses(Exception::UrgentSoak, shortcut == Shortcut::Urgent));
+            && (world.exempts(Exception::SoakTogether, exemption == SoakExemption::Together)
+                || world.exempts(Exception::UrgentSoak, exemption == SoakExemption::Urgent));
         if is_skipped { Duration::ZERO } else { policy_soak }
     }
 }
@@ -68,11 +72,11 @@ impl Soaks {
 pub(super) fn is_past_canary(service: &Service, change: &Change) -> bool {
     let rollout = change.purpose.rollout().and_then(|id| service.rollouts.get(&id));
     service.policy.after_canary == AfterCanary::Together
-        && rollout.is_none_or(|it| it.goes_back() || (it.waves > 1 && it.is_proven()))
+        && rollout.is_none_or(|it| it.is_rollback() || (it.waves > 1 && it.is_proven()))
 }
 
 pub(super) fn is_urgent(world: &World, rollout: &Rollout) -> bool {
     rollout.urgent
-        && rollout.goes_back()
-        && world.was_asked(|request| matches!(request, Request::Revert(revert) if revert.urgent))
+        && rollout.is_rollback()
+        && world.was_requested(|request| matches!(request, Request::Revert(revert) if revert.urgent))
 }

@@ -25,7 +25,7 @@ impl Users {
     pub(crate) fn update(&mut self, world: &World, instance: Instance) -> Verdict {
         if world.serves(instance) {
             self.failed.remove(&instance);
-        } else if world.routes(instance) && !self.failed.contains(&instance) {
+        } else if world.routes_to(instance) && !self.failed.contains(&instance) {
             return Err(("users", format!("requests go to {instance}, which does not answer them")));
         }
         Ok(())

@@ -1,7 +1,7 @@
 //! Recorded logs, which pin the behaviour of `Fleet::apply` at each released fleet level.
 //!
 //! Every entry has a checksum of the state, reply and events that the released code produced. If today's code produces
-//! another, voters of the two releases would diverge.
+//! a different checksum, voters that run the two releases would diverge.
 
 mod probes;
 mod record;
@@ -43,14 +43,14 @@ struct Log {
 
 #[derive(Serialize, Deserialize)]
 struct Entry {
-    /// A probe is applied to a copy of the state, so later entries do not see it.
+    /// A probe is an extra command that is applied to a copy of the state, so that later entries do not see it.
     is_probe: bool,
     command: Command,
     checksum: u32,
 }
 
 /// One entry with its effects.
-struct Applied<'a> {
+struct AppliedEntry<'a> {
     entry: &'a Entry,
     before: &'a Fleet,
     after: &'a Fleet,
@@ -59,13 +59,13 @@ struct Applied<'a> {
 
 impl Log {
     /// Applies the entries in order, and yields the result of `inspect` for each.
-    fn play<T>(&self, mut inspect: impl FnMut(&Applied<'_>) -> T) -> impl Iterator<Item = T> {
+    fn play<T>(&self, mut inspect: impl FnMut(&AppliedEntry<'_>) -> T) -> impl Iterator<Item = T> {
         let mut fleet = Fleet::default();
         fleet.level = self.level;
         self.entries.iter().map(move |entry| {
             let mut after = fleet.clone();
             let reply = after.apply(Revision(fleet.revision.0 + 1), &entry.command);
-            let result = inspect(&Applied { entry, before: &fleet, after: &after, reply: &reply });
+            let result = inspect(&AppliedEntry { entry, before: &fleet, after: &after, reply: &reply });
             if !entry.is_probe {
                 fleet = after;
             }
@@ -74,18 +74,19 @@ impl Log {
     }
 }
 
-impl Applied<'_> {
+impl AppliedEntry<'_> {
     fn events(&self) -> Vec<&Event> {
         let events = self.after.events.iter().map(AsRef::as_ref);
         events.filter(|event| event.revision == self.after.revision).collect()
     }
 
     fn checksum(&self) -> u32 {
-        // Earlier checksums cover the content of older events, which are most of the state.
+        // Hash only the revisions of older events. They are most of the state, and earlier checksums cover their
+        // content.
         let mut state = self.after.clone();
-        let kept: Vec<Revision> = state.events.drain(..).map(|event| event.revision).collect();
+        let event_revisions: Vec<Revision> = state.events.drain(..).map(|event| event.revision).collect();
         let mut crc = Crc::new();
-        crc.update(json(&(state, kept, self.reply, self.events())).as_bytes());
+        crc.update(json(&(state, event_revisions, self.reply, self.events())).as_bytes());
         crc.sum()
     }
 
@@ -95,7 +96,7 @@ impl Applied<'_> {
             "entry {} differs from the recording in its state, reply or events\ncommand: {}\nreply now: {}\nevents now: {}\n\
              A released fleet level must not change: see \"Changing what `apply` does\" in docs/ARCHITECTURE.md.",
             self.after.revision,
-            json(&self.entry.command.act),
+            json(&self.entry.command.mutation),
             json(self.reply),
             json(&self.events()),
         );
@@ -134,13 +135,14 @@ fn files(folder: &Path) -> Result<BTreeSet<PathBuf>> {
     Ok(files)
 }
 
-/// The logs of the current level must accept every kind of command. Older levels lack the newer kinds.
+/// Replays one file. The logs of the current level must contain an accepted command of every kind. Older levels lack
+/// the newer kinds.
 fn replay(file: &Path, is_current: bool) -> Result<()> {
     let logs: Vec<Log> = serde_json::from_str(&std::io::read_to_string(GzDecoder::new(File::open(file)?))?)?;
     let mut missing = if is_current { variants::all() } else { BTreeSet::new() };
     for log in &logs {
         let results = log.play(|applied| {
-            for variant in variants::accepted(&applied.entry.command.act, applied.reply) {
+            for variant in variants::accepted(&applied.entry.command.mutation, applied.reply) {
                 missing.remove(&variant);
             }
             applied.check()

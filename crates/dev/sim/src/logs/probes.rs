@@ -1,11 +1,12 @@
-//! Commands that try to replace, end or advance a rollout. The simulator sends them in too few states by itself.
+//! Extra commands for the recorded logs, which try to replace, end or advance a rollout. They are added in every rollout
+//! state, because the simulator's own requests cover too few states.
 
 use model::{
     Release, ServiceName,
-    fleet::{Act, Fleet, Operator, Provenance, PushOptions, Request, Rights, Service, Step},
+    fleet::{Fleet, Mutation, Operator, Provenance, PushOptions, Request, Rights, Service, Step},
 };
 
-pub(super) fn of(fleet: &Fleet, name: &ServiceName, service: &Service) -> Vec<Act> {
+pub(super) fn for_service(fleet: &Fleet, name: &ServiceName, service: &Service) -> Vec<Mutation> {
     let by = Operator { rights: Rights::ALL, ..Operator::new("probe", "probe") };
     let push = |release: &Release, also| Request::Push {
         release: release.clone(),
@@ -38,12 +39,15 @@ pub(super) fn of(fleet: &Fleet, name: &ServiceName, service: &Service) -> Vec<Ac
     let alarms = service.active.into_iter().flat_map(|rollout| {
         service.policy.alarms.iter().map(move |alarm| Step::AlarmFired { rollout, alarm: alarm.name.clone() })
     });
-    let plan = Act::Plan {
+    let plan = Mutation::Plan {
         service: name.clone(),
         planned_at: service.changed,
         steps: steps.chain(alarms).collect(),
     };
-    let asks =
-        requests.into_iter().map(|request| Act::Ask { service: name.clone(), by: by.clone(), request });
-    asks.chain([plan]).collect()
+    let mutations = requests.into_iter().map(|request| Mutation::Request {
+        service: name.clone(),
+        by: by.clone(),
+        request,
+    });
+    mutations.chain([plan]).collect()
 }

@@ -1,4 +1,4 @@
-//! Collects logs from unit tests and simulator runs, and keeps the few that show all the behaviour seen.
+//! Collects logs from unit tests and simulator runs, and keeps a small subset that covers all observed behaviours.
 
 use std::{
     collections::BTreeSet,
@@ -9,9 +9,9 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use flate2::{Compression, write::GzEncoder};
-use model::fleet::{Act, Command, Event, Fleet, Refusal, Reply, RolloutPhase, SUPPORTED_LEVEL, Service};
+use model::fleet::{Command, Event, Fleet, Mutation, Refusal, Reply, RolloutPhase, SUPPORTED_LEVEL, Service};
 
-use super::{Applied, Entry, Log, files, json, probes, variants};
+use super::{AppliedEntry, Entry, Log, files, json, probes, variants};
 use crate::{Scenario, system, world};
 
 /// The replay's time grows with the square of a log's length.
@@ -19,9 +19,10 @@ const MAX_ENTRIES: usize = 400;
 
 pub(super) fn record(scripts: &Path, seeds: u64, file: &Path) -> Result<()> {
     ensure!(!file.exists(), "{} exists; a released fleet level is recorded only once", file.display());
-    let mut logs =
-        select(scripted(scripts)?.into_iter().chain((1..=seeds).flat_map(simulated)).map(with_probes));
-    // Later logs repeat much of what earlier ones were kept for.
+    let mut logs = select(
+        unit_test_logs(scripts)?.into_iter().chain((1..=seeds).flat_map(simulator_logs)).map(with_probes),
+    );
+    // Select again in reverse order, because later logs also cover many behaviours of earlier logs.
     logs = select(logs.into_iter().rev());
     for log in &mut logs {
         let checksums: Vec<u32> = log.play(|applied| applied.checksum()).collect();
@@ -34,9 +35,8 @@ pub(super) fn record(scripts: &Path, seeds: u64, file: &Path) -> Result<()> {
 }
 
 fn log(name: String, level: u32, commands: Vec<Command>) -> Log {
-    // Tests of upgrades go on to a made-up next level, whose number a later release will use.
-    let is_real =
-        |command: &Command| !matches!(command.act, Act::RaiseLevel { level } if SUPPORTED_LEVEL < level);
+    // Cut the log where an upgrade test raises the fleet to a made-up level. A later release will use that number.
+    let is_real = |command: &Command| !matches!(command.mutation, Mutation::RaiseLevel { level } if SUPPORTED_LEVEL < level);
     let commands = commands.into_iter().take_while(is_real).take(MAX_ENTRIES);
     Log {
         name,
@@ -45,8 +45,9 @@ fn log(name: String, level: u32, commands: Vec<Command>) -> Log {
     }
 }
 
-/// Reads the files that `model`'s tests write. A revision that does not increase starts a new fleet, or a copy.
-fn scripted(folder: &Path) -> Result<Vec<Log>> {
+/// Reads the files that `model`'s tests write. A revision that does not increase starts a new log: the test has created
+/// a new fleet, or continued from a copy of an earlier state.
+fn unit_test_logs(folder: &Path) -> Result<Vec<Log>> {
     let mut logs = Vec::new();
     for file in files(folder)? {
         let name = file.file_name().unwrap_or_default().to_string_lossy().into_owned();
@@ -65,7 +66,7 @@ fn scripted(folder: &Path) -> Result<Vec<Log>> {
     Ok(logs)
 }
 
-fn simulated(seed: u64) -> [Log; 5] {
+fn simulator_logs(seed: u64) -> [Log; 5] {
     if seed.is_multiple_of(100) {
         eprintln!("sim: recording seed {seed}");
     }
@@ -79,21 +80,25 @@ fn simulated(seed: u64) -> [Log; 5] {
     .map(|(options, result)| log(format!("seed {seed}{options}"), 0, result.log))
 }
 
-/// Adds probes wherever a service enters a new situation.
+/// Adds probes wherever a service enters a new rollout state.
 fn with_probes(log: Log) -> Log {
     let mut seen = BTreeSet::new();
-    let due = log.play(|Applied { after, .. }| {
+    let probe_mutations = log.play(|AppliedEntry { after, .. }| {
         let services = after
             .services
             .iter()
-            .filter(|(name, service)| seen.insert(((*name).clone(), situation(after, service))));
-        services.flat_map(|(name, service)| probes::of(after, name, service)).collect::<Vec<_>>()
+            .filter(|(name, service)| seen.insert(((*name).clone(), rollout_state_key(after, service))));
+        services.flat_map(|(name, service)| probes::for_service(after, name, service)).collect::<Vec<_>>()
     });
-    let due: Vec<Vec<Act>> = due.collect();
-    let entries = log.entries.into_iter().zip(due).flat_map(|(entry, acts)| {
+    let probe_mutations: Vec<Vec<Mutation>> = probe_mutations.collect();
+    let entries = log.entries.into_iter().zip(probe_mutations).flat_map(|(entry, mutations)| {
         let at = entry.command.at;
-        let commands =
-            acts.into_iter().map(move |act| Command { proposer: "probe".into(), sequence: 1, at, act });
+        let commands = mutations.into_iter().map(move |mutation| Command {
+            proposer: "probe".into(),
+            sequence: 1,
+            at,
+            mutation,
+        });
         [entry].into_iter().chain(commands.map(|command| Entry { is_probe: true, command, checksum: 0 }))
     });
     Log { entries: entries.collect(), ..log }
@@ -103,12 +108,12 @@ fn with_probes(log: Log) -> Log {
 fn select(logs: impl Iterator<Item = Log>) -> Vec<Log> {
     let mut seen = BTreeSet::new();
     let trim = |mut log: Log| {
-        let shows_more = |applied: &Applied<'_>| {
-            let known = seen.len();
+        let adds_behaviour = |applied: &AppliedEntry<'_>| {
+            let count_before = seen.len();
             seen.extend(behaviours(applied));
-            known < seen.len()
+            count_before < seen.len()
         };
-        let is_new: Vec<bool> = log.play(shows_more).collect();
+        let is_new: Vec<bool> = log.play(adds_behaviour).collect();
         log.entries.truncate(is_new.iter().rposition(|is_new| *is_new)? + 1);
         let mut is_new = is_new.into_iter();
         log.entries.retain(|entry| is_new.next() == Some(true) || !entry.is_probe);
@@ -118,50 +123,53 @@ fn select(logs: impl Iterator<Item = Log>) -> Vec<Log> {
 }
 
 /// Describes an entry's effects without names and numbers, so that similar entries compare equal.
-fn behaviours(applied: &Applied<'_>) -> Vec<String> {
-    let act = &applied.entry.command.act;
+fn behaviours(applied: &AppliedEntry<'_>) -> Vec<String> {
+    let mutation = &applied.entry.command.mutation;
     let events = applied.events();
-    let events: BTreeSet<_> = events.iter().map(|event| variants::of(&event.kind)).collect();
-    let results = match (act, applied.reply) {
-        (Act::Plan { steps, .. }, Reply::Planned(results)) => {
+    let events: BTreeSet<_> = events.iter().map(|event| variants::variant_of(&event.kind)).collect();
+    let results = match (mutation, applied.reply) {
+        (Mutation::Plan { steps, .. }, Reply::Planned(results)) => {
             let steps = steps.iter().zip(results);
             steps
-                .map(|(step, result)| json(&(variants::of(step), result.as_ref().map_err(refusal_kind))))
+                .map(|(step, result)| {
+                    json(&(variants::variant_of(step), result.as_ref().map_err(refusal_kind)))
+                })
                 .collect()
         }
-        (_, Reply::Refused(refusal)) => vec![json(&(variants::sent(act), refusal_kind(refusal)))],
-        (_, reply) => vec![json(&(variants::sent(act), variants::of(reply), events))],
+        (_, Reply::Refused(refusal)) => vec![json(&(variants::in_mutation(mutation), refusal_kind(refusal)))],
+        (_, reply) => vec![json(&(variants::in_mutation(mutation), variants::variant_of(reply), events))],
     };
-    let context = match act {
-        Act::Ask { service, .. } | Act::Plan { service, .. } if applied.entry.is_probe => {
-            situation(applied.before, &applied.before.services[service])
+    let context = match mutation {
+        Mutation::Request { service, .. } | Mutation::Plan { service, .. } if applied.entry.is_probe => {
+            rollout_state_key(applied.before, &applied.before.services[service])
         }
         _ => String::new(),
     };
     results.into_iter().map(|result| result + &context).chain(release_behaviours(applied)).collect()
 }
 
-/// Most refusals are rejections, which would otherwise all count as one.
+/// The refusal's variant. Most refusals are `Rejected`, so those are distinguished by their inner variant.
 fn refusal_kind(refusal: &Refusal) -> variants::Variant {
     match refusal {
-        Refusal::Rejected(rejection) => variants::of(rejection),
-        other => variants::of(other),
+        Refusal::Rejected(rejection) => variants::variant_of(rejection),
+        other => variants::variant_of(other),
     }
 }
 
-/// Makes each event of a rollout count again if its release has a definition or secrets.
-fn release_behaviours(applied: &Applied<'_>) -> Vec<String> {
+/// Describes each rollout event together with whether the release has a definition or secrets, so that each combination
+/// counts as a separate behaviour.
+fn release_behaviours(applied: &AppliedEntry<'_>) -> Vec<String> {
     let describe = |event: &Event| {
         let rollout = applied.after.services.get(event.service.as_ref()?)?.rollouts.get(&event.rollout?)?;
         let target = rollout.target.as_ref()?;
         let features = [target.definition.is_some(), target.secrets.is_some()];
-        Some(json(&(variants::of(&event.kind), variants::of(&rollout.kind), features)))
+        Some(json(&(variants::variant_of(&event.kind), variants::variant_of(&rollout.kind), features)))
     };
     applied.events().into_iter().filter_map(describe).collect()
 }
 
 /// The facts that decide whether the active rollout can be replaced.
-fn situation(fleet: &Fleet, service: &Service) -> String {
+fn rollout_state_key(fleet: &Fleet, service: &Service) -> String {
     let Some(active) = service.active() else { return String::new() };
     let flags = [
         active.paused.is_some(),
@@ -172,8 +180,8 @@ fn situation(fleet: &Fleet, service: &Service) -> String {
         service.policy.is_gated() || fleet.freeze.is_some(),
     ];
     let phase = match &active.phase {
-        RolloutPhase::Halted { during, .. } => variants::of(during),
-        phase => variants::of(phase),
+        RolloutPhase::Halted { during, .. } => variants::variant_of(during),
+        phase => variants::variant_of(phase),
     };
-    json(&(variants::of(&active.kind), phase, flags))
+    json(&(variants::variant_of(&active.kind), phase, flags))
 }

@@ -3,7 +3,7 @@
 use std::{any::type_name, collections::BTreeSet};
 
 use model::{
-    fleet::{Act, KeyChange, OutboxChange, Reply, Report, Request, Step},
+    fleet::{KeyChange, Mutation, OutboxChange, Reply, Report, Request, Step},
     system::SystemReport,
 };
 use serde::{Serialize, de::DeserializeOwned};
@@ -13,7 +13,7 @@ pub(super) type Variant = (&'static str, String);
 
 pub(super) fn all() -> BTreeSet<Variant> {
     let enums = [
-        list::<Act>(),
+        list::<Mutation>(),
         list::<Request>(),
         list::<Step>(),
         list::<Report>(),
@@ -32,31 +32,33 @@ fn list<T: DeserializeOwned>() -> Vec<Variant> {
     names.split('`').skip(1).step_by(2).map(|name| (type_name::<T>(), name.to_owned())).collect()
 }
 
-pub(super) fn of<T: Serialize>(value: &T) -> Variant {
+pub(super) fn variant_of<T: Serialize>(value: &T) -> Variant {
     (type_name::<T>(), super::json(value).split('"').nth(1).unwrap_or_default().to_owned())
 }
 
-/// The variants of an act and of its content, except for the steps of a plan.
-pub(super) fn sent(act: &Act) -> Vec<Variant> {
-    let inner = match act {
-        Act::Ask { request, .. } => vec![of(request)],
-        Act::Report { report: report @ Report::System(system), .. } => vec![of(report), of(&**system)],
-        Act::Report { report, .. } => vec![of(report)],
-        Act::Key(change) => vec![of(change)],
-        Act::Outbox(change) => vec![of(change)],
+/// The variants of a mutation and of its content, except for the steps of a plan.
+pub(super) fn in_mutation(mutation: &Mutation) -> Vec<Variant> {
+    let inner = match mutation {
+        Mutation::Request { request, .. } => vec![variant_of(request)],
+        Mutation::Report { report: report @ Report::System(system), .. } => {
+            vec![variant_of(report), variant_of(&**system)]
+        }
+        Mutation::Report { report, .. } => vec![variant_of(report)],
+        Mutation::Key(change) => vec![variant_of(change)],
+        Mutation::Outbox(change) => vec![variant_of(change)],
         _ => Vec::new(),
     };
-    [vec![of(act)], inner].concat()
+    [vec![variant_of(mutation)], inner].concat()
 }
 
-pub(super) fn accepted(act: &Act, reply: &Reply) -> Vec<Variant> {
-    match (act, reply) {
+pub(super) fn accepted(mutation: &Mutation, reply: &Reply) -> Vec<Variant> {
+    match (mutation, reply) {
         (_, Reply::Refused(_)) => Vec::new(),
-        (Act::Plan { steps, .. }, Reply::Planned(results)) => {
+        (Mutation::Plan { steps, .. }, Reply::Planned(results)) => {
             let steps = steps.iter().zip(results).filter(|(_, result)| result.is_ok());
-            steps.map(|(step, _)| of(step)).chain([of(act)]).collect()
+            steps.map(|(step, _)| variant_of(step)).chain([variant_of(mutation)]).collect()
         }
-        _ => sent(act),
+        _ => in_mutation(mutation),
     }
 }
 
@@ -66,7 +68,7 @@ mod tests {
 
     #[test]
     fn list_has_unit_and_struct_variants() {
-        assert!(all().contains(&of(&Request::Pause)));
-        assert!(all().contains(&of(&Act::RaiseLevel { level: 3 })));
+        assert!(all().contains(&variant_of(&Request::Pause)));
+        assert!(all().contains(&variant_of(&Mutation::RaiseLevel { level: 3 })));
     }
 }

@@ -14,11 +14,11 @@ use crate::{HostIndex, Rng, ServiceIndex};
 pub(crate) enum Incident {
     /// CI pushes a new release to all services, or to one.
     Push { build: Build, only: Option<ServiceIndex>, downtime: bool },
-    /// The operator rolls back by one release, or to the previous generation.
+    /// The operator rolls back by one release or, with `is_far`, to the previous schema generation.
     RollBack { service: ServiceIndex, is_far: bool },
-    /// Processes that are started for a change exit at once, until the variable is corrected.
+    /// An environment variable is wrong for `length`. Processes that a change starts meanwhile exit at once.
     WrongVariable { service: ServiceIndex, length: Millis },
-    /// Fixes and restores can still fail for this long.
+    /// Extends the period of faults by this long, so that fixes and restores can still fail.
     Wait(Millis),
 }
 
@@ -61,7 +61,7 @@ impl Scenario {
         let backups = rng.below(6);
         let backup_hosts = (0..count)
             .flat_map(|service| [(0, service), (1, service)])
-            .filter(|place| backups > 1 || (backups == 1 && *place == (0, 0)))
+            .filter(|key| backups > 1 || (backups == 1 && *key == (0, 0)))
             .collect();
         let mut scenario = Self {
             seed,
@@ -78,24 +78,25 @@ impl Scenario {
         scenario.noise.snapshot += 100;
         let build = Build { is_next_generation: true, migrates: true, breaks: false, flaw: None };
         scenario.items.push((4000, Item::Incident(Incident::Push { build, only: None, downtime: false })));
-        let pace = 4000 + 3000 * (hosts * count) as u64;
-        let mut at = 4000 + pace;
+        let interval = 4000 + 3000 * (hosts * count) as u64;
+        let mut at = 4000 + interval;
         for number in 0..rng.between(2, 6) {
             for (offset, item) in (0..).zip(incident(rng, &scenario, number == 0)) {
                 scenario.items.push((at + offset, item));
             }
             let fault = draw::fault(rng, &scenario);
-            // A lost registration causes no hold, and so has no advice. No advice breaks the lock of a working host.
+            // Skip two faults that the advice does not cover: a lost registration causes no hold, and no advice tells
+            // the operator to break the lock of a working host.
             if rng.one_in(3)
-                && fault.lasts() < 50_000
+                && fault.duration_ms() < 50_000
                 && !matches!(
                     fault,
                     Item::LosesTarget { .. } | Item::During { disruption: Disruption::LockBroken { .. }, .. }
                 )
             {
-                scenario.items.push((at - 2000 + rng.below(pace), fault));
+                scenario.items.push((at - 2000 + rng.below(interval), fault));
             }
-            at += rng.between(pace / 3, 2 * pace);
+            at += rng.between(interval / 3, 2 * interval);
         }
         scenario.items.push((at, Item::Incident(Incident::Wait(Millis(5000)))));
         scenario.items.sort_by_key(|(at, _)| *at);
@@ -111,11 +112,11 @@ impl Scenario {
 fn service(rng: &mut Rng, number: ServiceIndex, hosts: usize) -> Service {
     let mut service = draw::service(rng, NAMES[number], hosts);
     service.has_balancer &= rng.one_in(2);
-    draw::overlap(rng, &mut service);
-    draw::instances(rng, &mut service);
+    draw::add_overlap(rng, &mut service);
+    draw::add_instances(rng, &mut service);
     service.probe = true;
     service.drain = Millis(service.drain.0 / 4);
-    // Releases are built during the run, because each depends on the state that it is meant for.
+    // Releases are built during the run, because their schema generation depends on the state at that time.
     service.releases.clear();
     service.policies.truncate(1);
     let policy = &mut service.policies[0];
@@ -134,13 +135,13 @@ fn incident(rng: &mut Rng, scenario: &Scenario, is_first: bool) -> Vec<Item> {
     let build = Build::draw(rng, scenario);
     let only = rng.one_in(5).then_some(service);
     let push = Item::Incident(Incident::Push { build, only, downtime: rng.one_in(5) });
-    let typo =
+    let wrong_variable =
         Item::Incident(Incident::WrongVariable { service, length: Millis(*rng.pick(&[5000, 20_000])) });
     match rng.below(14) {
         _ if is_first => vec![push],
         0..=3 => vec![Item::Incident(Incident::RollBack { service, is_far: rng.one_in(2) })],
-        4 => vec![typo, Item::Restart { service }],
-        5 => vec![typo, push],
+        4 => vec![wrong_variable, Item::Restart { service }],
+        5 => vec![wrong_variable, push],
         6 => vec![rng.pick(&[Item::Join, Item::Restart { service }, Item::Contract { service }]).clone()],
         _ => vec![push],
     }

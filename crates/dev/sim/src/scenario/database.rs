@@ -16,7 +16,7 @@ use crate::{HostIndex, Rng, ServiceIndex};
 /// The database of all services.
 #[derive(Debug, Clone)]
 pub(crate) struct Database {
-    /// The hosts with `before_migrate` for a service: 0 means the even ones, and 1 the odd ones.
+    /// The hosts that have `before_migrate`, as (host index % 2, service).
     pub(crate) backup_hosts: BTreeSet<(HostIndex, ServiceIndex)>,
     /// The share of backups and contracts that fail or hang, per thousand.
     pub(crate) failing: u64,
@@ -28,7 +28,7 @@ pub(super) fn add(rng: &mut Rng, scenario: &mut Scenario) {
     }
     if scenario.services.len() == 1 && rng.one_in(3) {
         let mut partner = draw::service(rng, NAMES[1], scenario.hosts);
-        draw::overlap(rng, &mut partner);
+        draw::add_overlap(rng, &mut partner);
         scenario.services.push(partner);
         scenario.items.push((FIRST_PUSH + rng.below(1000), Item::Push { service: 1, release: 0 }));
     }
@@ -36,16 +36,16 @@ pub(super) fn add(rng: &mut Rng, scenario: &mut Scenario) {
     let hosts = (0..scenario.services.len()).flat_map(|service| [(0, service), (1, service)]);
     let backup_hosts = hosts.filter(|_| has_backups && !rng.one_in(3)).collect();
     scenario.database = Some(Database { backup_hosts, failing: *rng.pick(&[0, 200, 500]) });
-    releases(rng, scenario);
-    policies(rng, scenario);
-    items(rng, scenario);
+    add_schemas(rng, scenario);
+    adjust_policies(rng, scenario);
+    replace_pushes(rng, scenario);
     if rng.one_in(4) {
         leave_old_code_behind(rng, scenario);
     }
 }
 
-/// Random faults seldom leave old code behind just when the floor rises. Here two good releases raise it early, and one
-/// host misses them.
+/// Pushes two good releases that raise the schema floor early, while a host or service stays on the old release. Random
+/// faults seldom produce this case.
 fn leave_old_code_behind(rng: &mut Rng, scenario: &mut Scenario) {
     const PUSH: u64 = 30_000;
     let downtime = rng.one_in(3);
@@ -90,12 +90,13 @@ fn leave_old_code_behind(rng: &mut Rng, scenario: &mut Scenario) {
 }
 
 /// A release has the same schema and migration in every service, but may be faulty in only one.
-fn releases(rng: &mut Rng, scenario: &mut Scenario) {
+fn add_schemas(rng: &mut Rng, scenario: &mut Scenario) {
     let has_schema = !rng.one_in(4);
     let mut generation = u32::from(rng.one_in(2));
     for number in 0..RELEASES.len() {
-        let sound = Migration { takes: Millis(*rng.pick(&[0, 500, 5000])), code: 0, only: None };
-        let migration = scenario.services[0].releases[number].migration.or(rng.one_in(2).then_some(sound));
+        let successful = Migration { takes: Millis(*rng.pick(&[0, 500, 5000])), code: 0, only: None };
+        let migration =
+            scenario.services[0].releases[number].migration.or(rng.one_in(2).then_some(successful));
         let tolerates = generation.saturating_sub(*rng.pick(&[0, 1, 1, 1, 2]));
         let schema = Schema { generation, tolerates, contracts: rng.one_in(2), ..Default::default() };
         for service in &mut scenario.services {
@@ -108,7 +109,7 @@ fn releases(rng: &mut Rng, scenario: &mut Scenario) {
     }
 }
 
-fn policies(rng: &mut Rng, scenario: &mut Scenario) {
+fn adjust_policies(rng: &mut Rng, scenario: &mut Scenario) {
     let may_migrate_per_host =
         scenario.services.len() == 1 && scenario.services[0].releases.iter().all(|it| it.schema.is_none());
     for (number, service) in scenario.services.iter_mut().enumerate() {
@@ -125,7 +126,7 @@ fn policies(rng: &mut Rng, scenario: &mut Scenario) {
 }
 
 /// Replaces the later pushes by a series in the order of generations, with more requests and faults around each.
-fn items(rng: &mut Rng, scenario: &mut Scenario) {
+fn replace_pushes(rng: &mut Rng, scenario: &mut Scenario) {
     scenario.items.retain(|(_, item)| !matches!(item, Item::Push { release: 1.., .. }));
     let count = scenario.services.len();
     let max_gap = *rng.pick(&[15_000, 40_000, 80_000]);
@@ -152,10 +153,10 @@ fn items(rng: &mut Rng, scenario: &mut Scenario) {
             5 | 6 => vec![draw::request(rng, scenario), draw::request(rng, scenario)],
             _ => vec![draw::fault(rng, scenario)],
         };
-        let mut then = at - 5000;
+        let mut item_at = at - 5000;
         for item in series {
-            then += rng.below(max_gap / 2);
-            scenario.items.push((then, item));
+            item_at += rng.below(max_gap / 2);
+            scenario.items.push((item_at, item));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Draws releases that define their services, and that differ in their definitions.
+//! Generates releases that define their services, and that differ in their definitions.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -13,10 +13,10 @@ pub(super) fn add(rng: &mut Rng, scenario: &mut Scenario) {
         return;
     }
     let names: Vec<&str> = scenario.services.iter().map(|service| service.name).collect();
-    let mut drawn = BTreeMap::new();
+    let mut by_release = BTreeMap::new();
     for release in scenario.services.iter_mut().flat_map(|service| &mut service.releases) {
         let definition =
-            drawn.entry(release.id).or_insert_with(|| (!rng.one_in(4)).then(|| draw(rng, &names)));
+            by_release.entry(release.id).or_insert_with(|| (!rng.one_in(4)).then(|| draw(rng, &names)));
         release.definition.clone_from(definition);
     }
 }

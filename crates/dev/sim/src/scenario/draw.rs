@@ -27,7 +27,7 @@ impl Scenario {
         scenario
     }
 
-    /// The same scenario without definitions and secrets.
+    /// Like [`Self::draw`], but without definitions and secrets.
     pub(crate) fn draw_basic(seed: u64) -> Self {
         let mut rng = Rng::new(seed, 1);
         let hosts = match rng.below(10) {
@@ -52,8 +52,8 @@ impl Scenario {
             has_jobs: false,
         };
         scenario.items = items(&mut rng, &scenario);
-        scenario.services.iter_mut().for_each(|service| overlap(&mut Rng::new(seed, 6), service));
-        scenario.services.iter_mut().for_each(|service| instances(&mut Rng::new(seed, 9), service));
+        scenario.services.iter_mut().for_each(|service| add_overlap(&mut Rng::new(seed, 6), service));
+        scenario.services.iter_mut().for_each(|service| add_instances(&mut Rng::new(seed, 9), service));
         let incidents = incidents(&mut Rng::new(seed, 8), &scenario);
         scenario.items.extend(incidents);
         super::database::add(&mut Rng::new(seed, 523), &mut scenario);
@@ -108,7 +108,7 @@ impl Scenario {
 }
 
 /// Gives some services a second port, and drains that outlast a change.
-pub(super) fn overlap(rng: &mut Rng, service: &mut Service) {
+pub(super) fn add_overlap(rng: &mut Rng, service: &mut Service) {
     if service.has_balancer && rng.one_in(3) {
         service.beside = true;
         service.singleton = rng.one_in(10);
@@ -118,7 +118,7 @@ pub(super) fn overlap(rng: &mut Rng, service: &mut Service) {
 }
 
 /// Gives some services without a second port several instances, which mostly change in batches.
-pub(super) fn instances(rng: &mut Rng, service: &mut Service) {
+pub(super) fn add_instances(rng: &mut Rng, service: &mut Service) {
     if !service.beside && rng.one_in(5) {
         service.instances = *rng.pick(&[2, 3, 3]);
         service.instances_at_once = *rng.pick(&[None, Some(1), Some(1), Some(1), Some(2)]);
@@ -167,23 +167,23 @@ pub(super) fn service(rng: &mut Rng, name: &'static str, hosts: usize) -> Servic
     }
 }
 
-fn number(rng: &mut Rng, min: u64, max: u64) -> NonZeroU32 {
-    let drawn = u32::try_from(rng.between(min, max)).ok().and_then(NonZeroU32::new);
-    drawn.unwrap_or(NonZeroU32::MIN)
+fn nonzero_between(rng: &mut Rng, min: u64, max: u64) -> NonZeroU32 {
+    let value = u32::try_from(rng.between(min, max)).ok().and_then(NonZeroU32::new);
+    value.unwrap_or(NonZeroU32::MIN)
 }
 
 fn policy(rng: &mut Rng) -> Policy {
-    let seconds = |rng: &mut Rng, min, max| Duration::from_millis(rng.between(min, max));
+    let duration = |rng: &mut Rng, min, max| Duration::from_millis(rng.between(min, max));
     Policy {
-        max_unavailable: if rng.one_in(2) { NonZeroU32::MIN } else { number(rng, 1, 3) },
-        canary: number(rng, 1, 2),
-        wave: rng.one_in(2).then(|| number(rng, 1, 3)),
-        soak: seconds(rng, 0, 3000),
-        wave_soak: if rng.one_in(3) { seconds(rng, 0, 8000) } else { Duration::ZERO },
+        max_unavailable: if rng.one_in(2) { NonZeroU32::MIN } else { nonzero_between(rng, 1, 3) },
+        canary: nonzero_between(rng, 1, 2),
+        wave: rng.one_in(2).then(|| nonzero_between(rng, 1, 3)),
+        soak: duration(rng, 0, 3000),
+        wave_soak: if rng.one_in(3) { duration(rng, 0, 8000) } else { Duration::ZERO },
         failure_tolerance: if rng.one_in(5) { 1 } else { 0 },
         on_failure: if rng.one_in(4) { OnFailure::Pause } else { OnFailure::Rollback },
         migrate: if rng.one_in(3) { MigratePer::Host } else { MigratePer::Fleet },
-        rollback_parallel: number(rng, 1, 3),
+        rollback_parallel: nonzero_between(rng, 1, 3),
         deadlines: Deadlines {
             stage: Duration::from_secs(60),
             migrate: Duration::from_secs(20),
@@ -191,7 +191,7 @@ fn policy(rng: &mut Rng) -> Policy {
             healthy: Duration::from_secs(15),
             join: Duration::from_secs(30),
         },
-        settle: if rng.one_in(3) { seconds(rng, 0, 1000) } else { Duration::ZERO },
+        settle: if rng.one_in(3) { duration(rng, 0, 1000) } else { Duration::ZERO },
         stop_grace: Duration::from_secs(3),
         beside: true,
         ..Policy::default()
@@ -255,10 +255,18 @@ fn items(rng: &mut Rng, scenario: &Scenario) -> Vec<(u64, Item)> {
 /// In half of the scenarios: a series of requests that belong together, a few seconds apart.
 fn incidents(rng: &mut Rng, scenario: &Scenario) -> Vec<(u64, Item)> {
     let service = rng.index(scenario.services.len());
-    let [page, pointer] = [None, Some(RELEASES.len() - 1)].map(|release| Item::Channel { service, release });
+    let [error_page, pointer] =
+        [None, Some(RELEASES.len() - 1)].map(|release| Item::Channel { service, release });
     let series = match rng.below(8) {
         0 => vec![Item::Race { service, abort: rng.one_in(3) }],
-        1 => vec![pointer.clone(), Item::Rollback { service }, page.clone(), pointer.clone(), page, pointer],
+        1 => vec![
+            pointer.clone(),
+            Item::Rollback { service },
+            error_page.clone(),
+            pointer.clone(),
+            error_page,
+            pointer,
+        ],
         2 => vec![Item::Stop { service }, Item::PushAgain { service }, Item::Start { service }],
         3 => (0..2).map(|_| Item::DrainHost { host: rng.index(scenario.hosts) }).collect(),
         _ => Vec::new(),
@@ -298,7 +306,7 @@ pub(super) fn request(rng: &mut Rng, scenario: &Scenario) -> Item {
 pub(super) fn fault(rng: &mut Rng, scenario: &Scenario) -> Item {
     let service = rng.index(scenario.services.len());
     let host = rng.index(scenario.hosts);
-    let length = length(rng);
+    let length = fault_duration(rng);
     match rng.below(6) {
         5 => triggered_fault(rng, scenario, service),
         0 => host_fault(rng, service, host, length),
@@ -325,7 +333,7 @@ fn triggered_fault(rng: &mut Rng, scenario: &Scenario, service: usize) -> Item {
     let work = if migrates && rng.one_in(2) { Work::Migration } else { Work::Change };
     let max = *rng.pick(&[10, 300, 3000, 10_000]);
     let after = Millis(u32::try_from(rng.below(max)).unwrap_or(0));
-    let length = length(rng);
+    let length = fault_duration(rng);
     let disruption = match rng.below(14) {
         0 => Disruption::AgentDies(length),
         1 => Disruption::KeeperDies,
@@ -346,7 +354,7 @@ fn triggered_fault(rng: &mut Rng, scenario: &Scenario, service: usize) -> Item {
 }
 
 /// A fault's duration: usually short, but sometimes longer than every deadline.
-fn length(rng: &mut Rng) -> Millis {
+fn fault_duration(rng: &mut Rng) -> Millis {
     let max = *rng.pick(&[300, 2000, 5000, 15_000, 40_000, 120_000]);
     Millis(u32::try_from(rng.below(max)).unwrap_or(0))
 }
@@ -391,14 +399,14 @@ fn network_fault(rng: &mut Rng, hosts: usize, host: HostIndex, length: Millis) -
 }
 
 fn balancer_fault(rng: &mut Rng, service: usize, host: HostIndex, length: Millis) -> Item {
-    let by = Millis(u32::try_from(rng.below(4000)).unwrap_or(0));
+    let delay = Millis(u32::try_from(rng.below(4000)).unwrap_or(0));
     match rng.below(7) {
         0 => Item::Throttled { service, length },
         1 => Item::Slow { service, length },
         2 => Item::AnswersLost { service, length },
-        3 => Item::Stale { service, by: Millis(by.0 / 2), length },
-        4 => Item::RegistersLate { service, by, length },
-        5 => Item::DrainsLong { service, drain: Millis(by.0 * 15), length },
+        3 => Item::Stale { service, by: Millis(delay.0 / 2), length },
+        4 => Item::RegistersLate { service, by: delay, length },
+        5 => Item::DrainsLong { service, drain: Millis(delay.0 * 15), length },
         _ => Item::LosesTarget { service, host },
     }
 }

@@ -20,7 +20,7 @@ impl Scenario {
                 policy.after_canary = AfterCanary::Together;
             }
         }
-        let end = self.ends().max(30_000);
+        let end = self.end_time().max(30_000);
         for _ in 0..if self.has_advice { 0 } else { rng.below(4) } {
             let service = rng.index(self.services.len());
             let item = match rng.below(4) {

@@ -28,7 +28,7 @@ pub(crate) enum Item {
     Push { service: ServiceIndex, release: usize },
     /// CI pushes a release to these services at once.
     Deploy { services: Vec<ServiceIndex>, release: usize, downtime: bool },
-    /// An operator ends the wait of a contract.
+    /// An operator runs a pending `bin/contract` now, without waiting for `contract_after`.
     Contract { service: ServiceIndex },
     /// An operator restores the database of the previous release, and runs `schema set`.
     Restore { service: ServiceIndex },
@@ -38,11 +38,11 @@ pub(crate) enum Item {
     Rollback { service: ServiceIndex },
     /// Two operators read the same status. One rolls back; the other one rolls back too, or aborts.
     Race { service: ServiceIndex, abort: bool },
-    /// The channel is read. It names this release, or shows an error page.
+    /// The leader polls the release channel, which names this release. `None` means that it returns an error page.
     Channel { service: ServiceIndex, release: Option<usize> },
     /// An operator stops a service.
     Stop { service: ServiceIndex },
-    /// An operator starts it again.
+    /// An operator starts a stopped service.
     Start { service: ServiceIndex },
     /// An operator drains all services of a host.
     DrainHost { host: HostIndex },
@@ -72,11 +72,11 @@ pub(crate) enum Item {
     BreakMigrationLock { service: ServiceIndex, again: bool },
     /// An operator excludes a host from the capacity.
     Exclude { service: ServiceIndex, host: HostIndex },
-    /// An operator includes it again.
+    /// An operator includes an excluded host again.
     Include { service: ServiceIndex, host: HostIndex },
     /// An operator drains a host.
     Drain { service: ServiceIndex, host: HostIndex },
-    /// An operator admits it again.
+    /// An operator returns a drained host to service.
     Admit { service: ServiceIndex, host: HostIndex },
     /// An operator resolves a migration as succeeded, failed or to be retried.
     Resolve { service: ServiceIndex, verdict: u8 },
@@ -100,9 +100,9 @@ pub(crate) enum Item {
     KeeperDies { service: ServiceIndex, host: HostIndex },
     /// A host loses power, and comes back.
     PowerLost { host: HostIndex, down: Millis },
-    /// An agent is frozen.
+    /// An agent's process is stalled, as by `SIGSTOP`. This is unrelated to an operator's freeze.
     AgentFrozen { host: HostIndex, length: Millis },
-    /// A whole host is frozen.
+    /// A whole host is stalled, like a paused virtual machine.
     HostFrozen { host: HostIndex, length: Millis },
     /// A machine is terminated, and the cloud reports that later.
     Terminated { host: HostIndex, reported_after: Millis },
@@ -122,7 +122,8 @@ pub(crate) enum Item {
     LinkDown { one: HostIndex, other: HostIndex, length: Millis },
     /// The hosts in this bit set are partitioned from the others.
     Split { side: u16, length: Millis },
-    /// A host follows a stale member. Its agent restarts meanwhile, and so forgets any newer state.
+    /// A host reads the fleet's state from a cluster member that lags. Its agent restarts after `restarts`, and so
+    /// forgets any newer state.
     Behind { host: HostIndex, restarts: Millis, length: Millis },
     /// Another host leads; the old leader does not know it for a while.
     LeaderChange { unaware: Millis },
@@ -142,7 +143,7 @@ pub(crate) enum Item {
     DrainsLong { service: ServiceIndex, drain: Millis, length: Millis },
     /// The balancer loses a registration.
     LosesTarget { service: ServiceIndex, host: HostIndex },
-    /// The store of a host finds nothing new.
+    /// A host's store cannot fetch new releases.
     StoreEmpty { host: HostIndex, length: Millis },
     /// The store of a host is slow.
     StoreSlow { host: HostIndex, length: Millis },
@@ -196,7 +197,7 @@ pub(crate) const ARMED_FOR_MS: u64 = 30_000;
 impl Disruption {
     /// The item that applies this fault to a host.
     #[must_use]
-    pub(crate) fn of(self, work: Work, service: ServiceIndex, host: HostIndex) -> Item {
+    pub(crate) fn to_item(self, work: Work, service: ServiceIndex, host: HostIndex) -> Item {
         match self {
             Self::AgentDies(down) => Item::AgentDies { host, down },
             Self::KeeperDies => Item::KeeperDies { service, host },
@@ -222,7 +223,7 @@ impl Disruption {
 impl Item {
     /// The duration in milliseconds.
     #[must_use]
-    pub(crate) fn lasts(&self) -> u64 {
+    pub(crate) fn duration_ms(&self) -> u64 {
         match self {
             Self::AgentDies { down: length, .. }
             | Self::AgentDiesAt { down: length, .. }
@@ -252,7 +253,7 @@ impl Item {
             | Self::StoreEmpty { length, .. }
             | Self::StoreSlow { length, .. } => length.ms(),
             Self::During { work, service, after, disruption } => {
-                ARMED_FOR_MS + after.ms() + disruption.of(*work, *service, 0).lasts()
+                ARMED_FOR_MS + after.ms() + disruption.to_item(*work, *service, 0).duration_ms()
             }
             _ => 0,
         }

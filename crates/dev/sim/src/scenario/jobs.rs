@@ -8,9 +8,9 @@ use super::{Item, Millis, Scenario, definitions};
 use crate::{HostIndex, Rng, ServiceIndex};
 
 const JOBS: [&str; 2] = ["invoices", "cleanup"];
-/// In milliseconds. They are shorter than cron's minute, so that more runs meet a fault.
+/// Job periods in milliseconds. Most are below cron's minimum of a minute, so that more runs coincide with a fault.
 const PERIODS: [u64; 4] = [7_000, 10_000, 20_000, 60_000];
-/// In milliseconds: within the tolerated skew, and far beyond it.
+/// Wall clock errors in milliseconds, both within the tolerated skew and far beyond it.
 const CLOCK_ERRORS: [i64; 7] = [0, 5_000, -5_000, 50_000, -50_000, 36_000_000, -36_000_000];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,11 +19,11 @@ pub(crate) enum JobEvent {
     Run { service: ServiceIndex, job: &'static str },
     /// An operator breaks the locks of a service's jobs, without checking their hosts.
     BreakLocks { service: ServiceIndex },
-    /// A wall clock is set to be wrong by so many milliseconds. Without a host, all are.
+    /// A host's wall clock is set wrong by `error` milliseconds. `None` affects all hosts.
     SetClock { host: Option<HostIndex>, error: i64 },
-    /// An agent restarts with the opposite value of `jobs`.
+    /// An agent restarts with the service's `jobs` setting toggled.
     ToggleOptOut { service: ServiceIndex, host: HostIndex },
-    /// `cluster recover`, from a replica that lacks the last entries on jobs.
+    /// `cluster recover`, from a replica that lacks the latest log entries about jobs.
     Recover,
 }
 
@@ -32,7 +32,7 @@ impl Scenario {
         let mut rng = Rng::new(self.seed, 701);
         self.has_jobs = true;
         self.define_jobs(&mut rng);
-        let end = self.ends().max(60_000);
+        let end = self.end_time().max(60_000);
         for _ in 0..rng.between(2, 10) {
             let service = rng.index(self.services.len());
             let host = rng.index(self.hosts);
@@ -60,9 +60,9 @@ impl Scenario {
     fn define_jobs(&mut self, rng: &mut Rng) {
         let names: Vec<&str> = self.services.iter().map(|service| service.name).collect();
         let mut jobs = JOBS.map(|job| draw_job(rng, job, &names));
-        let mut drawn = BTreeMap::new();
-        for traits in self.services.iter_mut().flat_map(|service| &mut service.releases) {
-            let definition = drawn.entry(traits.id).or_insert_with(|| {
+        let mut by_release = BTreeMap::new();
+        for release in self.services.iter_mut().flat_map(|service| &mut service.releases) {
+            let definition = by_release.entry(release.id).or_insert_with(|| {
                 for job in &mut jobs {
                     if rng.one_in(3) {
                         *job = draw_job(rng, job.name.as_str(), &names);
@@ -71,16 +71,16 @@ impl Scenario {
                 let jobs = jobs.iter().filter(|_| !rng.one_in(6)).cloned().collect();
                 Arc::new(Definition { jobs, ..Arc::unwrap_or_clone(definitions::draw(rng, &names)) })
             });
-            traits.definition = Some(definition.clone());
+            release.definition = Some(definition.clone());
         }
     }
 }
 
 fn draw_job(rng: &mut Rng, name: &str, services: &[&str]) -> JobDefinition {
     JobDefinition {
-        name: name.parse().expect("a valid name"),
+        name: name.parse().expect("the name should be valid"),
         line: 1,
-        service: rng.pick(services).parse().expect("a valid name"),
+        service: rng.pick(services).parse().expect("the name should be valid"),
         command: vec![name.to_owned()],
         // The simulated calendar reads a period in place of a cron expression.
         schedule: Schedule { cron: rng.pick(&PERIODS).to_string(), zone: "UTC".into() },

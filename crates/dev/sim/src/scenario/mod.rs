@@ -36,13 +36,14 @@ pub(crate) struct Scenario {
     /// Sorted by time.
     pub(crate) items: Vec<(SimTime, Item)>,
     pub(crate) noise: Noise,
-    /// The database that all services share. Without it, each has its own, and only plain migrations.
+    /// The database that all services share. With `None`, each service has its own database, and its migrations have no
+    /// schemas, contracts or backups.
     pub(crate) database: Option<Database>,
-    /// Whether it is played with `--gates`.
+    /// Whether it runs with `--gates`.
     pub(crate) has_gates: bool,
-    /// Whether it is played with `--advice`.
+    /// Whether it runs with `--advice`.
     pub(crate) has_advice: bool,
-    /// Whether it is played with `--cron`.
+    /// Whether it runs with `--cron`.
     pub(crate) has_jobs: bool,
 }
 
@@ -51,7 +52,7 @@ pub(crate) struct Service {
     pub(crate) name: &'static str,
     /// Behind a balancer.
     pub(crate) has_balancer: bool,
-    /// Most hosts have a second port for it.
+    /// Most hosts have a second port for the service, so that two releases can overlap.
     pub(crate) beside: bool,
     pub(crate) beside_fallback: bool,
     /// Its balancer, if it has one, is declared as a target group.
@@ -112,7 +113,7 @@ pub(crate) struct Migration {
     pub(crate) takes: Millis,
     /// Its exit code.
     pub(crate) code: i32,
-    /// The only host to which this applies. On the others, it succeeds at once.
+    /// The only host on which the migration has this duration and exit code. On other hosts, it succeeds at once.
     pub(crate) only: Option<HostIndex>,
 }
 
@@ -162,7 +163,7 @@ impl ReleaseSpec {
 
     /// The duration and exit code of its migration on this host.
     #[must_use]
-    pub(crate) fn migrates_on(&self, host: HostIndex) -> (Millis, i32) {
+    pub(crate) fn migration_on(&self, host: HostIndex) -> (Millis, i32) {
         match self.migration {
             Some(migration) if migration.only.is_none_or(|only| only == host) => {
                 (migration.takes, migration.code)
@@ -179,10 +180,10 @@ impl ReleaseSpec {
         })
     }
 
-    /// Whether it works on this host, which must therefore never cause its quarantine.
+    /// Whether the release works on this host. If so, the host must never cause the release to be quarantined.
     #[must_use]
     pub(crate) fn is_good_on(&self, host: HostIndex, policy: &Policy) -> bool {
-        let (takes, code) = self.migrates_on(host);
+        let (takes, code) = self.migration_on(host);
         self.defect_on(host).is_none()
             && code == 0
             && takes.ms() < ms(policy.deadlines.migrate) / 2
@@ -193,20 +194,20 @@ impl ReleaseSpec {
 impl Scenario {
     /// A copy with only these items.
     #[must_use]
-    pub(crate) fn only(&self, items: &[usize]) -> Self {
-        let kept = self.items.iter().enumerate().filter(|(number, _)| items.contains(number));
-        Self { items: kept.map(|(_, item)| item.clone()).collect(), ..self.clone() }
+    pub(crate) fn with_only_items(&self, items: &[usize]) -> Self {
+        let selected = self.items.iter().enumerate().filter(|(number, _)| items.contains(number));
+        Self { items: selected.map(|(_, item)| item.clone()).collect(), ..self.clone() }
     }
 
     /// The time at which the last fault ends.
     #[must_use]
-    pub(crate) fn ends(&self) -> SimTime {
-        self.items.iter().map(|(at, item)| at + item.lasts()).max().unwrap_or_default()
+    pub(crate) fn end_time(&self) -> SimTime {
+        self.items.iter().map(|(at, item)| at + item.duration_ms()).max().unwrap_or_default()
     }
 
     /// The services on the database of `service`, including itself.
     #[must_use]
-    pub(crate) fn sharing(&self, service: ServiceIndex) -> Range<ServiceIndex> {
+    pub(crate) fn sharing_database(&self, service: ServiceIndex) -> Range<ServiceIndex> {
         if self.database.is_some() { 0..self.services.len() } else { service..service + 1 }
     }
 

@@ -8,7 +8,7 @@ pub(super) fn add(rng: &mut Rng, scenario: &mut Scenario) {
         return;
     }
     let count = scenario.services.len();
-    let end = scenario.ends().max(30_000);
+    let end = scenario.end_time().max(30_000);
     for _ in 0..rng.between(1, 6) {
         let first = rng.index(count);
         let services = (0..if rng.one_in(2) { count } else { 1 }).map(|it| (first + it) % count).collect();

@@ -7,7 +7,7 @@ use std::{
 
 use model::{
     Fence, Release, ReleaseId, ServiceName,
-    fleet::{Act, Assignment, Declaration, Enrolment, Report},
+    fleet::{Assignment, Declaration, Enrolment, Mutation, Report},
     host::{Event, ServiceStatus},
     system::{
         Kind, Reboot, Verdict,
@@ -18,26 +18,26 @@ use model::{
 
 use super::{
     World,
-    scenario::{Flaw, SystemNo, number},
+    scenario::{Flaw, SystemIndex, system_index},
     service::Driver,
 };
 use crate::HostIndex;
 
-pub(super) const ACTIVATE: Duration = Duration::from_secs(3);
-const CONFIRM: Duration = Duration::from_secs(5);
-const BOOT: Duration = Duration::from_secs(8);
+pub(super) const ACTIVATE_TIMEOUT: Duration = Duration::from_secs(3);
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
+const BOOT_TIMEOUT: Duration = Duration::from_secs(8);
 
 pub(super) struct Agent {
-    pub(super) run: u64,
+    pub(super) run_id: u64,
     pub(super) drivers: Vec<Driver>,
     pub(super) statuses: BTreeMap<ServiceName, ServiceStatus>,
     pub(super) is_enrolled: bool,
     is_enrolling: bool,
-    is_woken: bool,
+    is_step_scheduled: bool,
     level: u32,
     machine: Machine,
     assignment: Assignment,
-    after: BTreeMap<ServiceName, BTreeSet<ServiceName>>,
+    dependencies: BTreeMap<ServiceName, BTreeSet<ServiceName>>,
     verdicts: BTreeMap<ReleaseId, Verdict>,
 }
 
@@ -56,23 +56,24 @@ impl World {
         let names = &self.scenario.services;
         self.events += 1;
         self.nodes[host].agent = Some(Agent {
-            run: self.events,
-            drivers: node.services.iter().enumerate().map(|(at, it)| Driver::new(at, it)).collect(),
+            run_id: self.events,
+            drivers: node.services.iter().enumerate().map(|(index, it)| Driver::new(index, it)).collect(),
             statuses: names.iter().map(|name| (name.clone(), ServiceStatus::default())).collect(),
             is_enrolled: false,
             is_enrolling: false,
-            is_woken: false,
+            is_step_scheduled: false,
             level,
             machine: Machine::new(self.scenario.kind, level, node.ledger.clone()),
             assignment: Assignment::default(),
-            after: names.windows(2).map(|pair| (pair[1].clone(), [pair[0].clone()].into())).collect(),
+            dependencies: names.windows(2).map(|pair| (pair[1].clone(), [pair[0].clone()].into())).collect(),
             verdicts: BTreeMap::new(),
         });
         self.trace(|| format!("h{host} starts its agent"));
         self.require(self.fleet.level <= level, "P16", || {
             format!("the agent of h{host} is below the fleet level")
         });
-        (0..self.scenario.services.len()).for_each(|service| self.feed(host, service, Event::Booted));
+        (0..self.scenario.services.len())
+            .for_each(|service| self.deliver_event(host, service, Event::Booted));
         self.wake_agent(host);
         self.enrol(host);
     }
@@ -83,16 +84,16 @@ impl World {
     }
 
     /// Runs `task` later, unless the agent ends first.
-    pub(super) fn schedule_in_run(
+    pub(super) fn schedule_for_agent(
         &mut self,
         host: HostIndex,
         ms: u64,
         task: impl FnOnce(&mut Self) + 'static,
     ) {
-        let current = move |world: &Self| world.nodes[host].agent.as_ref().map(|agent| agent.run);
-        let Some(run) = current(self) else { return };
+        let current = move |world: &Self| world.nodes[host].agent.as_ref().map(|agent| agent.run_id);
+        let Some(run_id) = current(self) else { return };
         self.schedule(ms, move |world| {
-            if current(world) == Some(run) {
+            if current(world) == Some(run_id) {
                 task(world);
             }
         });
@@ -125,13 +126,13 @@ impl World {
             zone: None,
             declares: self.scenario.services.iter().map(|name| (name.clone(), declaration.clone())).collect(),
             level: agent.level,
-            obeyed: None,
+            ledger_incarnation: None,
             migrated: BTreeMap::new(),
             migrated_before: BTreeMap::new(),
             holdings: BTreeMap::new(),
             system: Some(declaration),
         };
-        self.propose(host, Act::Enrol(enrolment), move |world, is_accepted| {
+        self.propose(host, Mutation::Enrol(enrolment), move |world, is_accepted| {
             world.update_agent(host, |agent| (agent.is_enrolled, agent.is_enrolling) = (is_accepted, false));
             world.send_assignment(host);
         });
@@ -142,7 +143,7 @@ impl World {
         if self.nodes[host].agent.as_ref().is_some_and(is_behind) && self.reaches_leader(host) {
             let assignment = self.fleet.assignment(&self.cluster.names[host]);
             let latency = self.latency();
-            self.schedule_in_run(host, latency, move |world| world.assign(host, assignment));
+            self.schedule_for_agent(host, latency, move |world| world.assign(host, assignment));
         }
     }
 
@@ -162,7 +163,11 @@ impl World {
             if let Some(new) =
                 assignment.services.get(name).filter(|it| before.services.get(name) != Some(it))
             {
-                self.feed(host, service, Event::Assigned { revision, assignment: Box::new(new.clone()) });
+                self.deliver_event(
+                    host,
+                    service,
+                    Event::Assigned { revision, assignment: Box::new(new.clone()) },
+                );
             }
         }
         match assignment.services.get(&self.system) {
@@ -182,12 +187,12 @@ impl World {
         });
         let id = release.id.clone();
         let delay = self.latency();
-        self.schedule_in_run(host, delay, move |world| {
+        self.schedule_for_agent(host, delay, move |world| {
             world.update_agent(host, |agent| drop(agent.verdicts.insert(id, verdict)));
         });
     }
 
-    fn verify(&mut self, system: SystemNo) -> Result<(), String> {
+    fn verify(&mut self, system: SystemIndex) -> Result<(), String> {
         let system = self.scenario.systems[system];
         if system.flaw == Some(Flaw::Wrong) || system.level < self.fleet.level {
             self.hit("wrong system");
@@ -197,9 +202,12 @@ impl World {
     }
 
     pub(super) fn wake_agent(&mut self, host: HostIndex) {
-        if self.nodes[host].agent.as_mut().is_some_and(|agent| !std::mem::replace(&mut agent.is_woken, true))
+        if self.nodes[host]
+            .agent
+            .as_mut()
+            .is_some_and(|agent| !std::mem::replace(&mut agent.is_step_scheduled, true))
         {
-            self.schedule_in_run(host, 10, move |world| world.step_agent(host));
+            self.schedule_for_agent(host, 10, move |world| world.step_agent(host));
         }
     }
 
@@ -207,8 +215,8 @@ impl World {
         let now = self.now(host);
         let node = &mut self.nodes[host];
         let Some(agent) = &mut node.agent else { return };
-        agent.is_woken = false;
-        let installed = (node.running == node.default).then(|| node.running.to_string());
+        agent.is_step_scheduled = false;
+        let installed = (node.running == node.boot_default).then(|| node.running.to_string());
         let effects = agent.machine.step(&Facts {
             now,
             boot: &node.boot_id,
@@ -218,7 +226,7 @@ impl World {
             trial: node.trial.as_ref(),
             guard_runs: node.guard.is_some(),
             services: &agent.statuses,
-            after: &agent.after,
+            after: &agent.dependencies,
             verdicts: &agent.verdicts,
         });
         for effect in effects {
@@ -230,7 +238,9 @@ impl World {
             let Some(agent) = &mut self.nodes[host].agent else { return };
             let fence = agent.machine.suspension(&self.scenario.services[service]);
             if agent.drivers[service].suspension.replace(fence) != Some(fence) {
-                self.schedule_in_run(host, 15, move |world| world.feed(host, service, Event::Suspend(fence)));
+                self.schedule_for_agent(host, 15, move |world| {
+                    world.deliver_event(host, service, Event::Suspend(fence));
+                });
             }
         }
     }
@@ -253,23 +263,23 @@ impl World {
             Effect::Signal(signal) => {
                 self.nodes[host].signal = Some(signal);
                 self.after_write(host);
-                self.schedule_in_boot(host, 20, move |world| world.step_guard(host, None));
+                self.schedule_for_boot(host, 20, move |world| world.step_guard(host, None));
             }
-            Effect::StartGuard => self.schedule_in_boot(host, 50, move |world| world.start_guard(host)),
+            Effect::StartGuard => self.schedule_for_boot(host, 50, move |world| world.start_guard(host)),
             Effect::Prepare(fence, goal) => {
                 let delay = self.latency();
-                self.schedule_in_run(host, delay, move |world| {
+                self.schedule_for_agent(host, delay, move |world| {
                     let plan = world.prepare(host, goal);
-                    world.update_agent(host, |agent| agent.machine.prepared(fence, plan));
+                    world.update_agent(host, |agent| agent.machine.on_prepared(fence, plan));
                 });
             }
             Effect::Witness(fence, step) => self.ask_witness(host, fence, step),
             Effect::Report(report) => {
                 let name = self.cluster.names[host].clone();
                 let service = self.system.clone();
-                let act = Act::Report { host: name, service, report: Report::System(report) };
-                self.propose(host, act, move |world, is_accepted| {
-                    world.update_agent(host, |agent| agent.machine.answered(is_accepted));
+                let mutation = Mutation::Report { host: name, service, report: Report::System(report) };
+                self.propose(host, mutation, move |world, is_accepted| {
+                    world.update_agent(host, |agent| agent.machine.on_report_answered(is_accepted));
                 });
             }
         }
@@ -282,16 +292,22 @@ impl World {
             Goal::Reboot(Reboot::IfNeeded) if !self.needs_reboot(host, running) => return Ok(None),
             Goal::Reboot(_) => (Method::Reboot, String::new()),
             Goal::Install { system, .. } => {
-                self.verify(number(&system))?;
-                let nixos =
-                    if self.needs_reboot(host, number(&system)) { Method::TrialBoot } else { Method::Switch };
+                self.verify(system_index(&system))?;
+                let nixos = if self.needs_reboot(host, system_index(&system)) {
+                    Method::TrialBoot
+                } else {
+                    Method::Switch
+                };
                 (if is_script { Method::Script } else { nixos }, system)
             }
         };
-        self.witness(host)?;
+        self.check_reachable(host)?;
         let node = &self.nodes[host];
         let old = if is_script { node.ledger.system.clone() } else { Some(running.to_string()) };
-        let limits = node.agent.as_ref().map(|agent| Limits::new(ACTIVATE, CONFIRM, BOOT, &agent.assignment));
+        let limits = node
+            .agent
+            .as_ref()
+            .map(|agent| Limits::new(ACTIVATE_TIMEOUT, CONFIRM_TIMEOUT, BOOT_TIMEOUT, &agent.assignment));
         Ok(limits.map(|limits| Plan {
             method,
             new,
@@ -299,13 +315,14 @@ impl World {
             drains: self.scenario.always_drains,
             limits,
             ignored_units: Vec::new(),
-            is_return: false,
+            has_run_before: false,
             allows_unguarded_boot: false,
         }))
     }
 
-    /// A witness always exists: a peer, or the waiting command line.
-    fn witness(&self, host: HostIndex) -> Result<(), String> {
+    /// Whether a witness, which tests the host's network from outside, can connect. A witness always exists: another
+    /// host, or the CLI that waits for the rollout.
+    fn check_reachable(&self, host: HostIndex) -> Result<(), String> {
         let is_early = self.nodes[host].open_trial().is_some_and(|trial| trial.stage == Stage::Confirming);
         let passes = match self.flaw(host) {
             Some(Flaw::LockedOut) => false,
@@ -316,16 +333,16 @@ impl World {
     }
 
     fn ask_witness(&mut self, host: HostIndex, fence: Fence, step: u32) {
-        let result = self.witness(host);
+        let result = self.check_reachable(host);
         let delay = self.latency();
         let node = &mut self.nodes[host];
         node.history.is_ambiguous |= delay > 1000 || self.at < node.cut_off_until;
         if result.is_ok() {
             node.history.witnessed = Some(node.running);
         }
-        self.schedule_in_run(host, delay, move |world| {
+        self.schedule_for_agent(host, delay, move |world| {
             let now = world.now(host);
-            world.update_agent(host, |agent| agent.machine.witnessed(fence, step, result, now));
+            world.update_agent(host, |agent| agent.machine.on_witness_result(fence, step, result, now));
         });
     }
 }

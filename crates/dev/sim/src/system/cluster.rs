@@ -4,19 +4,19 @@ use std::time::Duration;
 
 use model::{
     HostId, Revision, Timestamp,
-    fleet::{Act, Command, Reply},
+    fleet::{Command, Mutation, Reply},
     planner::{self, Hold, Sightings},
     time::WallTime,
 };
 
 use super::World;
-use crate::{HostIndex, SimTime, gates::Moment};
+use crate::{HostIndex, SimTime, gates::PlanTime};
 
 const SILENT_AFTER: Duration = Duration::from_secs(4);
 /// The interval of status reports and deadline checks, in milliseconds.
-const TICK: u64 = 1000;
+const TICK_MS: u64 = 1000;
 /// Entries within this many milliseconds share one plan and one assignment.
-const BATCH: u64 = 150;
+const BATCH_MS: u64 = 150;
 
 #[derive(Default)]
 pub(super) struct Cluster {
@@ -27,7 +27,7 @@ pub(super) struct Cluster {
     /// The last plan had nothing to propose.
     pub(super) is_idle: bool,
     /// With gates: when the leader planned last.
-    pub(super) moment: Moment,
+    pub(super) plan_time: PlanTime,
     is_plan_due: bool,
     wake: SimTime,
 }
@@ -62,7 +62,7 @@ impl World {
                 self.cluster.voters.iter().copied().filter(|it| self.can_lead(*it)).collect();
             let elected = (!candidates.is_empty()).then(|| *self.rng.pick(&candidates));
             self.cluster.leader = elected.map(|host| (host, Sightings::new(SILENT_AFTER, now)));
-            self.cluster.moment.term += 1;
+            self.cluster.plan_time.term += 1;
             self.cluster.wake = 0;
         }
         for host in 0..self.nodes.len() {
@@ -71,10 +71,10 @@ impl World {
                 && let Some((_, sightings)) = &mut self.cluster.leader
             {
                 let name = &self.cluster.names[host];
-                if !sightings.heard(name) || sightings.is_silent(name, now) {
+                if !sightings.has_reported(name) || sightings.is_silent(name, now) {
                     self.cluster.wake = 0;
                 }
-                sightings.hear(name, now);
+                sightings.record_report(name, now);
             }
             if !self.cluster.is_plan_due {
                 self.send_assignment(host);
@@ -86,44 +86,48 @@ impl World {
         if self.cluster.wake <= self.at {
             self.plan_soon();
         }
-        self.schedule(TICK, Self::tick);
+        self.schedule(TICK_MS, Self::tick);
     }
 
     /// Proposes until the fleet answers. A proposal on its way can outlive its agent.
     pub(super) fn propose(
         &mut self,
         host: HostIndex,
-        act: Act,
-        answered: impl FnOnce(&mut Self, bool) + 'static,
+        mutation: Mutation,
+        on_reply: impl FnOnce(&mut Self, bool) + 'static,
     ) {
-        let run = move |world: &Self| world.nodes[host].agent.as_ref().map(|agent| agent.run);
-        let sender = run(self);
+        let run_id = move |world: &Self| world.nodes[host].agent.as_ref().map(|agent| agent.run_id);
+        let sender = run_id(self);
         let is_sent = self.reaches_leader(host);
-        let delay = if is_sent { self.latency() } else { TICK / 2 };
+        let delay = if is_sent { self.latency() } else { TICK_MS / 2 };
         self.schedule(delay, move |world| {
-            let is_alive = run(world) == sender;
-            // A real agent enrols again after a late enrolment of an earlier run, which `world` covers.
-            if is_sent && world.leader().is_some() && (is_alive || !matches!(act, Act::Enrol(_))) {
-                let is_accepted = !matches!(world.commit(act), Reply::Refused(_));
-                let back = world.latency();
+            let is_alive = run_id(world) == sender;
+            // Drop an enrolment whose agent has restarted since. A real agent recovers from such a late enrolment by
+            // enrolling again, which the service simulation (`crate::world`) covers.
+            if is_sent && world.leader().is_some() && (is_alive || !matches!(mutation, Mutation::Enrol(_))) {
+                let is_accepted = !matches!(world.commit(mutation), Reply::Refused(_));
+                let reply_latency = world.latency();
                 if is_alive {
-                    world.schedule_in_run(host, back, move |world| answered(world, is_accepted));
+                    world.schedule_for_agent(host, reply_latency, move |world| on_reply(world, is_accepted));
                 }
             } else if is_alive {
-                world.propose(host, act, answered);
+                world.propose(host, mutation, on_reply);
             }
         });
     }
 
-    pub(super) fn commit(&mut self, act: Act) -> Reply {
+    pub(super) fn commit(&mut self, mutation: Mutation) -> Reply {
         let revision = Revision(self.fleet.revision.0 + 1);
-        self.check_proposal(&act);
-        let command = Command { proposer: String::new(), sequence: revision.0, at: WallTime(0), act };
+        self.check_proposal(&mutation);
+        let command = Command { proposer: String::new(), sequence: revision.0, at: WallTime(0), mutation };
         let before = self.gates.is_some().then(|| self.fleet.clone());
         let reply = self.fleet.apply(revision, &command);
         self.committed.push(command.clone());
         self.trace(|| {
-            format!("#{revision} {} -> {reply:?}", serde_json::to_string(&command.act).unwrap_or_default())
+            format!(
+                "#{revision} {} -> {reply:?}",
+                serde_json::to_string(&command.mutation).unwrap_or_default()
+            )
         });
         self.check_entry();
         self.check_gated_entry(before, &command, &reply);
@@ -134,7 +138,7 @@ impl World {
     fn plan_soon(&mut self) {
         self.cluster.is_idle = false;
         if !std::mem::replace(&mut self.cluster.is_plan_due, true) {
-            self.schedule(BATCH, |world| {
+            self.schedule(BATCH_MS, |world| {
                 world.cluster.is_plan_due = false;
                 world.plan();
                 (0..world.nodes.len()).for_each(|host| world.send_assignment(host));
@@ -156,10 +160,10 @@ impl World {
         *wake = plan.wake.map_or(poll, |wake| poll.min(wake.0));
         self.check_gated_plan(&plan);
         self.cluster.holds = plan.holds.into_iter().map(|(hold, _)| hold).collect();
-        self.cluster.is_idle = plan.acts.is_empty();
+        self.cluster.is_idle = plan.mutations.is_empty();
         self.check_holds();
-        for act in plan.acts {
-            self.commit(act);
+        for mutation in plan.mutations {
+            self.commit(mutation);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The guard's process, and what its actions do to the machine.
+//! Simulates the guard, which activates a new system and reverts it on failure, and its effects on the machine.
 
 use model::system::{
     Kind,
@@ -8,8 +8,8 @@ use model::system::{
 
 use super::{
     World,
-    agent::ACTIVATE,
-    scenario::{Flaw, SystemNo, number},
+    agent::ACTIVATE_TIMEOUT,
+    scenario::{Flaw, SystemIndex, system_index},
 };
 use crate::{HostIndex, scenario::ms};
 
@@ -55,12 +55,12 @@ impl World {
         }
         if let Some(action) = action {
             let delay = self.rng.between(10, 300);
-            self.schedule_in_action(host, delay, move |world| world.perform(host, &action));
+            self.schedule_for_guard(host, delay, move |world| world.perform(host, &action));
         }
     }
 
     /// Runs `task` later, unless the guard dies first.
-    fn schedule_in_action(&mut self, host: HostIndex, ms: u64, task: impl FnOnce(&mut Self) + 'static) {
+    fn schedule_for_guard(&mut self, host: HostIndex, ms: u64, task: impl FnOnce(&mut Self) + 'static) {
         let current = move |world: &Self| world.nodes[host].guard.as_ref().and_then(|guard| guard.action);
         let Some(action) = current(self) else { return };
         self.schedule(ms, move |world| {
@@ -78,7 +78,7 @@ impl World {
             Action::Reboot { .. } => return self.reboot(host),
             Action::RestartAgent => {
                 self.kill_agent(host);
-                self.schedule_in_boot(host, 100, move |world| world.start_agent(host));
+                self.schedule_for_boot(host, 100, move |world| world.start_agent(host));
                 ActionResult::Done
             }
             _ if self.at < self.nodes[host].lock_busy_until => {
@@ -87,31 +87,31 @@ impl World {
                 ActionResult::Busy
             }
             Action::Activate(system) => {
-                if self.flaw_of(host, number(system)) == Some(Flaw::ActivationHangs) {
-                    delay = ms(ACTIVATE);
+                if self.flaw_of(host, system_index(system)) == Some(Flaw::ActivationHangs) {
+                    delay = ms(ACTIVATE_TIMEOUT);
                 }
-                self.activate(host, number(system))
+                self.activate(host, system_index(system))
             }
             Action::ArmBoot => {
-                self.nodes[host].once = Some(number(&trial.plan.new));
+                self.nodes[host].next_boot = Some(system_index(&trial.plan.new));
                 ActionResult::Done
             }
             Action::SetDefault(system) => {
                 // The step can fail after it has taken effect.
-                self.nodes[host].default = number(system);
-                self.nodes[host].once = None;
-                let fails = self.flaw_of(host, number(system)) == Some(Flaw::BootLoader);
+                self.nodes[host].boot_default = system_index(system);
+                self.nodes[host].next_boot = None;
+                let fails = self.flaw_of(host, system_index(system)) == Some(Flaw::BootLoader);
                 if fails { failed("the boot loader step failed") } else { ActionResult::Done }
             }
         };
         self.after_write(host);
-        self.schedule_in_action(host, delay, move |world| world.step_guard(host, Some(result)));
+        self.schedule_for_guard(host, delay, move |world| world.step_guard(host, Some(result)));
     }
 
-    fn activate(&mut self, host: HostIndex, system: SystemNo) -> ActionResult {
+    fn activate(&mut self, host: HostIndex, system: SystemIndex) -> ActionResult {
         let is_script = self.scenario.kind == Kind::Script;
         if is_script {
-            self.nodes[host].default = system;
+            self.nodes[host].boot_default = system;
         }
         self.switch(host, system);
         match self.flaw(host) {
@@ -122,7 +122,7 @@ impl World {
         }
     }
 
-    pub(super) fn needs_reboot(&self, host: HostIndex, system: SystemNo) -> bool {
+    pub(super) fn needs_reboot(&self, host: HostIndex, system: SystemIndex) -> bool {
         self.nodes[host].kernel != self.scenario.systems[system].kernel
     }
 }

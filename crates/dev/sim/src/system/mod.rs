@@ -63,7 +63,7 @@ struct World {
     committed: Vec<Command>,
 }
 
-/// Plays one seed. With `with_trace`, the result has a line for each step.
+/// Runs one seed. With `with_trace`, the result has a line for each step.
 pub(crate) fn run(seed: u64, has_gates: bool, with_trace: bool) -> RunResult {
     // New systems can then bring an agent with a higher level.
     model::fleet::support_next_level();
@@ -103,7 +103,7 @@ pub(crate) fn run(seed: u64, has_gates: bool, with_trace: bool) -> RunResult {
         rollouts: world.fleet.services.values().map(|service| service.rollouts.len() as u64).sum(),
         entries: world.fleet.revision.0,
         events: world.events,
-        lasted: world.at,
+        duration_ms: world.at,
         trace: world.trace.unwrap_or_default(),
         log: world.committed,
     }
@@ -131,8 +131,8 @@ impl World {
         self.coverage.hit(Group::System, name);
     }
 
-    fn require(&mut self, holds: bool, promise: &'static str, text: impl FnOnce() -> String) {
-        if !holds && self.violation.is_none() {
+    fn require(&mut self, condition: bool, promise: &'static str, text: impl FnOnce() -> String) {
+        if !condition && self.violation.is_none() {
             self.violation = Some(Violation { promise, text: text(), at: self.at });
             self.is_done = true;
         }

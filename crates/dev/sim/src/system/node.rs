@@ -13,7 +13,7 @@ use super::{
     agent::Agent,
     checks::TrialHistory,
     guard::GuardProcess,
-    scenario::{Crash, Flaw, SystemNo},
+    scenario::{Crash, Flaw, SystemIndex},
     service::Service,
 };
 use crate::{HostIndex, SimTime};
@@ -33,16 +33,17 @@ pub(super) struct Node {
     pub(super) boot_id: String,
     pub(super) booted_at: SimTime,
     pub(super) kernel: usize,
-    pub(super) running: SystemNo,
-    pub(super) default: SystemNo,
-    /// The entry for the next boot only.
-    pub(super) once: Option<SystemNo>,
-    /// The system that the last kept trial replaced.
-    pub(super) previous: Option<SystemNo>,
+    pub(super) running: SystemIndex,
+    pub(super) boot_default: SystemIndex,
+    /// The system to boot next, once only.
+    pub(super) next_boot: Option<SystemIndex>,
+    /// The system that ran before the last successful trial.
+    pub(super) previous: Option<SystemIndex>,
+    /// A flawed system has left state behind that breaks the network until the next boot.
     pub(super) has_leftover: bool,
     /// A flawed system that an operator has repaired on this machine.
-    pub(super) repaired: Vec<SystemNo>,
-    /// It was switched by hand, and no trial has been kept since.
+    pub(super) repaired: Vec<SystemIndex>,
+    /// The system was switched by hand, and no trial has succeeded since.
     pub(super) has_drifted: bool,
     pub(super) cut_off_until: SimTime,
     pub(super) lock_busy_until: SimTime,
@@ -66,10 +67,10 @@ pub(super) fn host_number(host: &HostId) -> HostIndex {
 }
 
 impl World {
-    pub(super) fn add_node(&mut self, image: SystemNo) -> HostIndex {
+    pub(super) fn add_node(&mut self, image: SystemIndex) -> HostIndex {
         let host = self.nodes.len();
         let services = self.scenario.services.iter().map(|_| Service::default()).collect();
-        self.nodes.push(Node { default: image, services, ..Node::default() });
+        self.nodes.push(Node { boot_default: image, services, ..Node::default() });
         self.cluster.names.push(format!("h{host}").parse().expect("the name should be valid"));
         self.boot(host);
         host
@@ -80,7 +81,7 @@ impl World {
         Timestamp(self.at - self.nodes[host].booted_at)
     }
 
-    pub(super) fn flaw_of(&self, host: HostIndex, system: SystemNo) -> Option<Flaw> {
+    pub(super) fn flaw_of(&self, host: HostIndex, system: SystemIndex) -> Option<Flaw> {
         self.scenario.systems[system].flaw.filter(|_| !self.nodes[host].repaired.contains(&system))
     }
 
@@ -98,7 +99,7 @@ impl World {
     }
 
     /// Runs `task` later, unless the machine goes down first.
-    pub(super) fn schedule_in_boot(
+    pub(super) fn schedule_for_boot(
         &mut self,
         host: HostIndex,
         ms: u64,
@@ -132,7 +133,7 @@ impl World {
         if node.power != Power::Booting {
             return;
         }
-        let system = node.once.take().unwrap_or(node.default);
+        let system = node.next_boot.take().unwrap_or(node.boot_default);
         node.power = Power::Up;
         node.booted_at = self.at;
         node.boot_id = self.at.to_string();
@@ -140,18 +141,18 @@ impl World {
         node.has_leftover = false;
         self.switch(host, system);
         match self.flaw(host) {
-            Some(Flaw::Panics) if self.nodes[host].default == system => self.hang(host),
+            Some(Flaw::Panics) if self.nodes[host].boot_default == system => self.hang(host),
             Some(Flaw::Panics) => self.reboot(host),
             _ => (),
         }
-        // The two units start in either order.
-        let guard = self.rng.below(300);
-        let agent = self.rng.below(300);
-        self.schedule_in_boot(host, guard, move |world| world.start_guard(host));
-        self.schedule_in_boot(host, agent, move |world| world.start_agent(host));
+        // The guard and the agent start in either order.
+        let guard_delay = self.rng.below(300);
+        let agent_delay = self.rng.below(300);
+        self.schedule_for_boot(host, guard_delay, move |world| world.start_guard(host));
+        self.schedule_for_boot(host, agent_delay, move |world| world.start_agent(host));
     }
 
-    pub(super) fn switch(&mut self, host: HostIndex, system: SystemNo) {
+    pub(super) fn switch(&mut self, host: HostIndex, system: SystemIndex) {
         let spec = self.scenario.systems[system];
         self.trace(|| format!("h{host} runs system {system}: {spec:?}"));
         self.nodes[host].running = system;
@@ -163,17 +164,18 @@ impl World {
     }
 
     fn hang(&mut self, host: HostIndex) {
-        self.check_loss(host);
+        self.check_host_loss(host);
         self.power_off(host, Power::Hung);
-        let noticed = self.rng.between(2000, 50_000);
-        self.schedule(noticed, move |world| world.rescue(host));
+        let delay = self.rng.between(2000, 50_000);
+        self.schedule(delay, move |world| world.recover_hung_host(host));
     }
 
-    /// Follows each durable write of a system change. The caller must check that its process has survived.
+    /// Called after each durable write of a system change, to inject a pending crash. The caller must then check that
+    /// its process has survived.
     pub(super) fn after_write(&mut self, host: HostIndex) {
-        let Some((left, crash)) = self.crashes.last_mut() else { return };
-        if let Some(fewer) = left.checked_sub(1) {
-            *left = fewer;
+        let Some((writes_left, crash)) = self.crashes.last_mut() else { return };
+        if let Some(remaining) = writes_left.checked_sub(1) {
+            *writes_left = remaining;
         } else {
             let crash = *crash;
             self.crashes.pop();
@@ -190,19 +192,19 @@ impl World {
             Crash::Power => {
                 let stage: Option<Stage> = self.nodes[host].trial.as_ref().map(|trial| trial.stage);
                 stage.iter().for_each(|stage| self.hit(super::checks::power_cut_label(stage)));
-                // Before the guard has run on the new kernel, this looks like a panic.
+                // Until the guard has run on the new kernel, a power cut is indistinguishable from a kernel panic.
                 self.nodes[host].history.is_ambiguous |= stage == Some(Stage::Rebooting);
                 self.reboot(host);
             }
             Crash::Guard => {
                 self.nodes[host].guard = None;
-                self.schedule_in_boot(host, 500, move |world| world.start_guard(host));
+                self.schedule_for_boot(host, 500, move |world| world.start_guard(host));
             }
             Crash::Agent => {
                 self.kill_agent(host);
                 self.nodes[host].history.is_ambiguous = true;
                 let down = *self.rng.pick(&[100, 100, 2000, 20_000]);
-                self.schedule_in_boot(host, down, move |world| world.start_agent(host));
+                self.schedule_for_boot(host, down, move |world| world.start_agent(host));
             }
         }
     }

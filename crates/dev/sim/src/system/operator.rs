@@ -3,9 +3,9 @@
 use model::{
     Release, ServiceName,
     fleet::{
-        Act, Availability, Evidence, Halt, Operator, PushOptions, Request, Revert, RolloutPhase, Verdict,
+        Availability, Evidence, Halt, Mutation, Operator, PushOptions, Request, Revert, RolloutPhase, Verdict,
     },
-    planner::Why,
+    planner::HoldReason,
     system::{Kind, Reboot},
 };
 
@@ -21,7 +21,7 @@ use crate::{
 
 /// The time that a fleet without faults gets to settle, in milliseconds.
 const SETTLE_LIMIT: u64 = 600_000;
-/// The time after which the operator suspects the completed system, in milliseconds.
+/// If the fleet has not settled after this many milliseconds, the operator checks whether the completed system is bad.
 const SUSPECT_AFTER_MS: u64 = 150_000;
 
 impl World {
@@ -37,12 +37,12 @@ impl World {
         self.schedule(2000, |world| {
             for name in world.fleet.services.keys().cloned().collect::<Vec<_>>() {
                 let policy = draw_policy(&mut world.rng);
-                world.ask(&name, Request::SetPolicy { policy });
+                world.send_request(&name, Request::SetPolicy { policy });
                 if !name.is_system() {
                     world.push(&name, release(name.as_str(), false));
                 }
             }
-            // Most scripts should have a previous one to go back to.
+            // In most fleets with script releases, deploy a good release first, so that there is one to revert to.
             if world.scenario.kind == Kind::Script && !world.rng.one_in(3) {
                 let release = world.scenario.good_release();
                 world.push(&ServiceName::system(), release);
@@ -52,21 +52,24 @@ impl World {
     }
 
     fn inject_faults(&mut self) {
-        self.begin_gates();
+        self.set_up_gates();
         self.is_faulty = self.scenario.has_faults;
-        self.schedule(0, if self.events.is_multiple_of(6) { Self::draw_request } else { Self::push_system });
+        self.schedule(
+            0,
+            if self.events.is_multiple_of(6) { Self::send_random_request } else { Self::push_system },
+        );
         let mut end = 0;
         for _ in 0..self.rng.between(1, 5) {
             let longest = *self.rng.pick(&[500, 4000, 16_000]);
             end += self.rng.below(longest);
-            self.schedule(end, Self::draw_request);
+            self.schedule(end, Self::send_random_request);
         }
         if self.is_faulty {
             for _ in 0..self.rng.below(3) {
                 let at = self.rng.below(end + 3000);
-                self.schedule(at, Self::draw_fault);
+                self.schedule(at, Self::inject_random_fault);
             }
-            // Crashes are popped from the end. The later ones follow closely, so that they hit the revert.
+            // Crashes are popped from the end. The later crashes follow within a few writes, to hit the revert.
             for writes in [8, 12, 40].into_iter().skip(self.rng.index(4)) {
                 let crash = *self.rng.pick(&[Crash::Power, Crash::Power, Crash::Guard, Crash::Agent]);
                 self.crashes.push((self.rng.below(writes), crash));
@@ -93,31 +96,31 @@ impl World {
         self.settle(self.at, |world| {
             let last = world.scenario.systems.len() - 1;
             let has_converged =
-                world.nodes.iter().all(|it| it.power == Power::Terminated || it.default == last);
+                world.nodes.iter().all(|it| it.power == Power::Terminated || it.boot_default == last);
             world.require(has_converged, "settles", || "a good release did not reach every host".into());
             world.is_done = true;
         });
     }
 
-    fn ask(&mut self, service: &ServiceName, request: Request) {
+    fn send_request(&mut self, service: &ServiceName, request: Request) {
         if self.leader().is_some() {
-            self.commit(Act::Ask { service: service.clone(), by: self.operator(), request });
+            self.commit(Mutation::Request { service: service.clone(), by: self.operator(), request });
         }
     }
 
     fn push(&mut self, service: &ServiceName, release: Release) {
         let provenance = Default::default();
         let options = PushOptions::default();
-        self.ask(service, Request::Push { release, policy: None, provenance, options });
+        self.send_request(service, Request::Push { release, policy: None, provenance, options });
     }
 
     fn push_system(&mut self) {
-        let current = self.nodes.get(1).map_or(OLD_IMAGE, |node| node.default);
+        let current = self.nodes.get(1).map_or(OLD_IMAGE, |node| node.boot_default);
         let release = self.scenario.draw_release(&mut self.rng, current);
         self.push(&ServiceName::system(), release);
     }
 
-    fn draw_request(&mut self) {
+    fn send_random_request(&mut self) {
         let system = self.system.clone();
         let service = self.rng.pick(&self.scenario.services).clone();
         let host = self.rng.pick(&self.cluster.names).clone();
@@ -126,26 +129,26 @@ impl World {
             5..=8 => {
                 let release = release(&format!("{service}-{}", self.events), self.rng.one_in(2));
                 self.push(&service, release);
-                // A paused rollout lets the system go first.
+                // While a service's rollout is paused, a system rollout can overtake it.
                 if self.rng.one_in(3) {
-                    let after = self.rng.below(4000);
-                    self.schedule(after, move |world| world.ask(&service, Request::Pause));
+                    let delay = self.rng.below(4000);
+                    self.schedule(delay, move |world| world.send_request(&service, Request::Pause));
                 }
             }
-            9 => self.ask(&system, Request::Reboot(Reboot::Always)),
-            10 => self.ask(&system, Request::Reboot(Reboot::IfNeeded)),
-            11 | 12 => self.ask(&system, Request::Abort { leave: false }),
-            13 => self.ask(&system, Request::Abort { leave: true }),
-            14 => self.ask(&system, Request::Rollback),
-            15 => self.ask(&system, Request::Pause),
-            16 => self.ask(&system, Request::Resume),
-            17 => self.ask(&system, Request::AllowLevel),
+            9 => self.send_request(&system, Request::Reboot(Reboot::Always)),
+            10 => self.send_request(&system, Request::Reboot(Reboot::IfNeeded)),
+            11 | 12 => self.send_request(&system, Request::Abort { leave: false }),
+            13 => self.send_request(&system, Request::Abort { leave: true }),
+            14 => self.send_request(&system, Request::Rollback),
+            15 => self.send_request(&system, Request::Pause),
+            16 => self.send_request(&system, Request::Resume),
+            17 => self.send_request(&system, Request::AllowLevel),
             18 => drop(self.add_node(NEW_IMAGE)),
-            19 => self.ask(&service, Request::Stop),
+            19 => self.send_request(&service, Request::Stop),
             20 => {
                 let release = release(&format!("{service}-{}", self.events), true);
                 let options = PushOptions { downtime: true, also: Vec::new(), rename_from: None };
-                self.ask(
+                self.send_request(
                     &service,
                     Request::Push { release, policy: None, provenance: Default::default(), options },
                 );
@@ -157,13 +160,13 @@ impl World {
             }
             _ if self.leader().is_some() => {
                 let services = self.scenario.services.iter().filter(|it| service <= **it).cloned().collect();
-                self.commit(Act::DrainHost { host, services, by: self.operator() });
+                self.commit(Mutation::DrainHost { host, services, by: self.operator() });
             }
             _ => (),
         }
     }
 
-    fn draw_fault(&mut self) {
+    fn inject_random_fault(&mut self) {
         let on_trial = self.nodes.iter().position(|node| node.ledger.change.is_some());
         let host = on_trial.filter(|_| self.rng.one_in(2)).unwrap_or(self.rng.index(self.nodes.len()));
         let until = self.at + self.rng.pick(&[2000, 8000, 40_000]);
@@ -186,7 +189,7 @@ impl World {
             self.fleet.hosts.get(&self.cluster.names[host]).is_some_and(|it| it.system_change().is_some());
         if self.nodes[host].power == Power::Up && !is_granted {
             self.hit("drift");
-            self.nodes[host].default = NEW_IMAGE;
+            self.nodes[host].boot_default = NEW_IMAGE;
             self.nodes[host].has_drifted = true;
             self.switch(host, NEW_IMAGE);
         }
@@ -204,14 +207,17 @@ impl World {
         }
         self.hit("replaced");
         self.power_off(host, Power::Terminated);
-        self.commit(Act::Depart { host: self.cluster.names[host].clone(), evidence: Evidence::Terminated });
+        self.commit(Mutation::Depart {
+            host: self.cluster.names[host].clone(),
+            evidence: Evidence::Terminated,
+        });
         let new = self.add_node(NEW_IMAGE);
         self.cluster.voters.iter_mut().filter(|voter| **voter == host).for_each(|voter| *voter = new);
         true
     }
 
     /// Replaces or resets a machine that hangs.
-    pub(super) fn rescue(&mut self, host: HostIndex) {
+    pub(super) fn recover_hung_host(&mut self, host: HostIndex) {
         if self.nodes[host].power == Power::Hung && (self.rng.one_in(3) || !self.replace(host)) {
             self.repair(host);
         }
@@ -220,7 +226,7 @@ impl World {
     fn repair(&mut self, host: HostIndex) {
         self.trace(|| format!("h{host} is repaired at its console"));
         let node = &mut self.nodes[host];
-        node.repaired.push(node.default);
+        node.repaired.push(node.boot_default);
         self.reboot(host);
     }
 
@@ -237,7 +243,7 @@ impl World {
             return self.require(false, "P10", || format!("the fleet does not settle; holds: {holds:?}"));
         }
         for host in 0..self.nodes.len() {
-            // The checks of each trial decide whether the host may be left like this.
+            // Repair a host that a trial has left flawed. `checks::trial` has already checked that this was allowed.
             let node = &self.nodes[host];
             let is_flawed = self.flaw(host).is_some() || node.has_leftover;
             if node.power == Power::Up && node.open_trial().is_none() && is_flawed {
@@ -248,23 +254,24 @@ impl World {
             self.recover_from_bad_system();
         }
         for (service, request) in self.remedies() {
-            self.ask(&service, request);
+            self.send_request(&service, request);
         }
         if self.gates.is_some() && self.rng.one_in(4) {
-            self.act_on_gates(Action::FollowHolds);
+            self.apply_gate_action(Action::FollowHolds);
         }
         self.schedule(900, move |world| world.settle(since, next));
     }
 
-    /// A bad system can complete if its hosts were drained, or repaired at the console. New hosts then fail on it.
+    /// Rolls back or replaces a bad system whose rollout has completed. That can happen if its hosts were drained, or
+    /// repaired at the console. New hosts then fail on that system.
     fn recover_from_bad_system(&mut self) {
         let system = &self.fleet.services[&self.system];
         let Some(completed) = system.last_completed().filter(|_| system.active.is_none()) else { return };
         let mut systems = (0..self.nodes.len()).filter_map(|host| self.scenario.system_of(completed, host));
         if systems.any(|system| self.scenario.systems[system].flaw.is_some()) {
-            // There may be no earlier system, or its agent may be too old by now.
+            // Sometimes push a fix instead of rolling back: there may be no earlier system, or its agent may be too old.
             if self.rng.one_in(2) {
-                return self.ask(&ServiceName::system(), Request::Revert(Revert::default()));
+                return self.send_request(&ServiceName::system(), Request::Revert(Revert::default()));
             }
             let fix = self.scenario.good_release();
             return self.push(&ServiceName::system(), fix);
@@ -273,7 +280,7 @@ impl World {
         let failed = self.cluster.holds.iter().find(|hold| {
             self.history.has_flawed_host
                 && !hold.service.is_system()
-                && matches!(hold.why, Why::HostFailed { .. })
+                && matches!(hold.why, HoldReason::HostFailed { .. })
         });
         if let Some(name) = failed.map(|hold| hold.service.clone())
             && let Some(release) = self.fleet.services[&name].last_completed().cloned()
@@ -286,7 +293,7 @@ impl World {
         let mut requests = Vec::new();
         for (name, service) in &self.fleet.services {
             let drained =
-                self.fleet.declaring(name).filter(|(_, host_service)| host_service.parked.is_some());
+                self.fleet.hosts_declaring(name).filter(|(_, host_service)| host_service.parked.is_some());
             requests.extend(drained.map(|(host, _)| (name.clone(), Request::Admit { host: host.clone() })));
             requests.extend(service.stopped.iter().map(|_| (name.clone(), Request::Start)));
             let Some(active) = service.active() else { continue };
@@ -297,7 +304,7 @@ impl World {
                 }
                 RolloutPhase::Halted { .. } if self.rng.one_in(4) => Request::Resume,
                 RolloutPhase::Halted { .. } => {
-                    Request::Abort { leave: (name.is_system() || active.goes_back()) && self.rng.one_in(4) }
+                    Request::Abort { leave: (name.is_system() || active.is_rollback()) && self.rng.one_in(4) }
                 }
                 _ if active.paused.is_some() && self.rng.one_in(4) => Request::Resume,
                 _ => continue,
@@ -306,10 +313,10 @@ impl World {
         }
         for hold in &self.cluster.holds {
             let request = match &hold.why {
-                Why::MigrationUnknown { release, .. } => {
+                HoldReason::MigrationUnknown { release, .. } => {
                     Request::ResolveMigration { release: release.clone(), verdict: Verdict::Succeeded }
                 }
-                Why::NoHosts if self.rng.one_in(8) => Request::Abort { leave: false },
+                HoldReason::NoHosts if self.rng.one_in(8) => Request::Abort { leave: false },
                 _ => continue,
             };
             requests.push((hold.service.clone(), request));

@@ -1,4 +1,4 @@
-//! Draws the fleet, its policies and its systems.
+//! Generates a random fleet, its policies and its systems.
 
 use std::{collections::BTreeMap, num::NonZeroU32, time::Duration};
 
@@ -12,23 +12,24 @@ use model::{
 use crate::{Rng, coverage::labels};
 
 /// An index into [`Scenario::systems`], which is also the system's name.
-pub(super) type SystemNo = usize;
+pub(super) type SystemIndex = usize;
 
 /// The system of the first hosts.
-pub(super) const OLD_IMAGE: SystemNo = 0;
-/// The system of later hosts and of changes by hand. Its agent supports every level.
-pub(super) const NEW_IMAGE: SystemNo = 1;
+pub(super) const OLD_IMAGE: SystemIndex = 0;
+/// The system of hosts that are added later or switched by hand. Its agent supports every fleet level.
+pub(super) const NEW_IMAGE: SystemIndex = 1;
 /// The services' soak, in milliseconds.
-pub(super) const SOAK: u64 = 300;
+pub(super) const SOAK_MS: u64 = 300;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Flaw {
+    /// The host has no network while it runs this system.
     Network,
-    /// Like `Network`, until the next boot on another system.
+    /// Breaks the network even after a switch back, until the host boots another system.
     Leftover,
-    /// Only witnesses fail: a closed firewall, a removed SSH key or a dead sshd.
+    /// The agent works, but inbound connection checks fail: a closed firewall, a removed SSH key or a dead sshd.
     LockedOut,
-    /// The same, but only after the first confirmation.
+    /// Like `LockedOut`, but the first connection check passes.
     LockedOutLate,
     ActivationFails,
     ActivationHangs,
@@ -38,7 +39,7 @@ pub(super) enum Flaw {
     Panics,
     /// The machine hangs.
     Fatal,
-    /// Hosts refuse it.
+    /// The system is built for another host, so hosts refuse it.
     Wrong,
 }
 
@@ -78,16 +79,16 @@ pub(super) struct Scenario {
     pub(super) kind: Kind,
     pub(super) hosts: usize,
     pub(super) voters: usize,
-    /// The first is behind a balancer. The second starts after it.
+    /// The first service is behind a balancer. The second, if any, starts after the first.
     pub(super) services: Vec<ServiceName>,
     pub(super) always_drains: bool,
-    /// Without infrastructure failures, the result of each trial is known.
+    /// Whether infrastructure failures are injected. Without them, the result of each trial is predictable.
     pub(super) has_faults: bool,
-    /// Per thousand.
+    /// Slow messages per thousand.
     pub(super) slow_messages: u64,
     pub(super) systems: Vec<System>,
-    /// The system of each of the two host roles.
-    pub(super) indexes: BTreeMap<ReleaseId, [Option<SystemNo>; 2]>,
+    /// For each release, its system for the even hosts and its system for the odd hosts.
+    pub(super) indexes: BTreeMap<ReleaseId, [Option<SystemIndex>; 2]>,
 }
 
 pub(super) fn release(name: &str, migrates: bool) -> Release {
@@ -101,7 +102,7 @@ pub(super) fn release(name: &str, migrates: bool) -> Release {
     }
 }
 
-pub(super) fn number(system: &str) -> SystemNo {
+pub(super) fn system_index(system: &str) -> SystemIndex {
     system.parse().expect("the system name should be a number")
 }
 
@@ -113,7 +114,7 @@ pub(super) fn draw_policy(rng: &mut Rng) -> Policy {
         canary: one_or_two(4),
         failure_tolerance: rng.one_in(8).into(),
         on_failure: if rng.one_in(6) { OnFailure::Pause } else { OnFailure::Rollback },
-        soak: Duration::from_millis(SOAK),
+        soak: Duration::from_millis(SOAK_MS),
         stop_grace: Duration::from_secs(1),
         deadlines: Deadlines {
             stage: limit * 3,
@@ -144,7 +145,7 @@ impl Scenario {
         }
     }
 
-    fn draw_system(&mut self, rng: &mut Rng) -> SystemNo {
+    fn draw_system(&mut self, rng: &mut Rng) -> SystemIndex {
         use Flaw::{
             ActivationFails, ActivationHangs, BootLoader, BreaksService, Fatal, Leftover, LockedOut,
             LockedOutLate, Network, NoAgent, Panics, Wrong,
@@ -173,8 +174,9 @@ impl Scenario {
         next
     }
 
-    /// A new release. In an index, the second role has another system, its `current` one, or none.
-    pub(super) fn draw_release(&mut self, rng: &mut Rng, current: SystemNo) -> Release {
+    /// A release with a new system for the even hosts. With NixOS, the odd hosts may get a different new system, their
+    /// `current` system, or none.
+    pub(super) fn draw_release(&mut self, rng: &mut Rng, current: SystemIndex) -> Release {
         let first = Some(self.draw_system(rng));
         let second = match rng.below(8) {
             _ if self.kind == Kind::Script => first,
@@ -192,13 +194,13 @@ impl Scenario {
         self.add_release([Some(self.systems.len() - 1); 2])
     }
 
-    fn add_release(&mut self, index: [Option<SystemNo>; 2]) -> Release {
+    fn add_release(&mut self, index: [Option<SystemIndex>; 2]) -> Release {
         let release = release(&format!("system-{}", self.indexes.len()), false);
         self.indexes.insert(release.id.clone(), index);
         release
     }
 
-    pub(super) fn system_of(&self, release: &Release, host: usize) -> Option<SystemNo> {
+    pub(super) fn system_of(&self, release: &Release, host: usize) -> Option<SystemIndex> {
         self.indexes[&release.id][host % 2]
     }
 }

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use model::{
     Fence, ReleaseId,
-    fleet::{Act, Report},
+    fleet::{Mutation, Report},
     host::{
         Answer, Denied, Effect, Event, Exit, Host, Ledger, MigrationRun, Observation, PrestartResult,
         ProbeError, Process, ReportId, Setup, TargetHealth,
@@ -15,17 +15,17 @@ use super::{World, scenario::Flaw};
 use crate::{HostIndex, ServiceIndex, SimTime};
 
 /// The balancer's deregistration delay, in milliseconds.
-const DRAIN: u64 = 200;
+const DRAIN_MS: u64 = 200;
 /// The duration of each call, in milliseconds. Faster answers make the host machine poll more often.
-const CALL: u64 = 60;
+const CALL_LATENCY_MS: u64 = 60;
 
 /// The state that outlives an agent.
 #[derive(Default)]
 pub(super) struct Service {
     pub(super) ledger: Ledger,
-    /// With the time of its start.
+    /// The running process: its release, its grant and its start time.
     pub(super) process: Option<(ReleaseId, Fence, SimTime)>,
-    /// The balancer's requests end at this time; never while it is registered.
+    /// When the balancer's last request ends. `SimTime::MAX` while the target is registered.
     pub(super) requests_until: SimTime,
     staged: BTreeSet<ReleaseId>,
     migration: Option<(ReleaseId, MigrationRun)>,
@@ -56,11 +56,18 @@ impl Service {
             restarts: 0,
             ready: true,
             status: None,
-            unheard: false,
+            readiness_unknown: false,
         });
         let change = self.observations;
         let migration = self.migration.clone();
-        Observation { change, process, migration, fence: self.fence, instances: Vec::new(), beside: None }
+        Observation {
+            change_count: change,
+            process,
+            migration,
+            fence: self.fence,
+            instances: Vec::new(),
+            beside: None,
+        }
     }
 
     /// Starts a release, or stops the process.
@@ -74,8 +81,11 @@ impl Service {
             return Err(Denied::Stale { newest });
         }
         match (&self.process, release) {
-            (Some((runs, under, _)), Some(release)) if (runs, *under) == (&release, fence) => (),
-            (Some((runs, ..)), Some(_)) => return Err(Denied::Occupied { text: format!("{runs} runs") }),
+            (Some((running, running_fence, _)), Some(release))
+                if (running, *running_fence) == (&release, fence) => {}
+            (Some((running, ..)), Some(_)) => {
+                return Err(Denied::Occupied { text: format!("{running} runs") });
+            }
             (_, release) => self.process = release.map(|release| (release, fence, at)),
         }
         self.fence = Some(fence);
@@ -103,7 +113,7 @@ pub(super) struct Driver {
 impl Driver {
     pub(super) fn new(number: ServiceIndex, service: &Service) -> Self {
         let setup = Setup {
-            headful: number == 0,
+            has_balancer: number == 0,
             probe: true,
             notifies_ready: false,
             instances: 1,
@@ -123,7 +133,7 @@ impl World {
         node.services[service].process.is_some() && !fails
     }
 
-    pub(super) fn feed(&mut self, host: HostIndex, service: ServiceIndex, event: Event) {
+    pub(super) fn deliver_event(&mut self, host: HostIndex, service: ServiceIndex, event: Event) {
         let now = self.now(host);
         let Some(agent) = &mut self.nodes[host].agent else { return };
         let driver = &mut agent.drivers[service];
@@ -133,33 +143,37 @@ impl World {
         driver.wake = due.unwrap_or(driver.wake);
         let name = &self.scenario.services[service];
         let status = driver.machine.status();
-        if let Some(known) = agent.statuses.get_mut(name).filter(|known| **known != status) {
-            known.clone_from(&status);
+        if let Some(previous) = agent.statuses.get_mut(name).filter(|previous| **previous != status) {
+            previous.clone_from(&status);
             self.trace(|| format!("h{host} service {service}: {status:?}"));
             self.wake_agent(host);
         }
         if let Some(due) = due {
-            self.schedule_in_run(host, due - self.at, move |world| {
+            self.schedule_for_agent(host, due - self.at, move |world| {
                 if world.nodes[host].agent.as_ref().is_some_and(|agent| agent.drivers[service].wake == due) {
-                    world.feed(host, service, Event::DeadlinePassed);
+                    world.deliver_event(host, service, Event::DeadlinePassed);
                 }
             });
         }
         for effect in effects {
             self.check_service_effect(host, service, &effect);
-            if let Some(answer) = self.call(host, service, effect) {
-                if let Event::Started { result: Ok(seen), .. } | Event::Stopped { result: Ok(seen), .. } =
-                    &answer
+            if let Some(answer) = self.execute_effect(host, service, effect) {
+                if let Event::Started { result: Ok(observation), .. }
+                | Event::Stopped { result: Ok(observation), .. } = &answer
                 {
-                    let changed = Event::ProcessChanged(seen.clone());
-                    self.schedule_in_run(host, CALL, move |world| world.feed(host, service, changed));
+                    let changed = Event::ProcessChanged(observation.clone());
+                    self.schedule_for_agent(host, CALL_LATENCY_MS, move |world| {
+                        world.deliver_event(host, service, changed);
+                    });
                 }
-                self.schedule_in_run(host, CALL, move |world| world.feed(host, service, answer));
+                self.schedule_for_agent(host, CALL_LATENCY_MS, move |world| {
+                    world.deliver_event(host, service, answer);
+                });
             }
         }
     }
 
-    fn call(&mut self, host: HostIndex, service: ServiceIndex, effect: Effect) -> Option<Event> {
+    fn execute_effect(&mut self, host: HostIndex, service: ServiceIndex, effect: Effect) -> Option<Event> {
         let at = self.at;
         let is_healthy = self.is_healthy(host, service);
         let local = &mut self.nodes[host].services[service];
@@ -174,9 +188,11 @@ impl World {
             }
             Effect::Log(_) | Effect::Beside(_) | Effect::Only(..) => return None,
             Effect::Observe { ticket } => Event::Observed { ticket, result: Ok(local.observe()) },
-            Effect::QueryStanding { ticket, .. } => {
-                Event::StandingRead { ticket, age: Duration::ZERO, result: Ok(local.health(is_healthy, at)) }
-            }
+            Effect::QueryTargetHealth { ticket, .. } => Event::TargetHealthRead {
+                ticket,
+                age: Duration::ZERO,
+                result: Ok(local.health(is_healthy, at)),
+            },
             Effect::QueryStaged { ticket } => Event::StagedRead { ticket, result: Ok(local.staged.clone()) },
             Effect::Stage { ticket, release, .. } => {
                 local.staged.insert(release.id);
@@ -184,11 +200,11 @@ impl World {
             }
             Effect::Collect { ticket, .. } => Event::Collected { ticket, result: Ok(Vec::new()) },
             Effect::PrestartCheck { ticket, .. } => {
-                Event::PrestartChecked { ticket, outlook: PrestartResult::default() }
+                Event::PrestartChecked { ticket, obstacles: PrestartResult::default() }
             }
             Effect::Leave { ticket, .. } => {
-                local.requests_until = local.requests_until.min(at + DRAIN);
-                Event::Left { ticket, result: Ok(Some(Duration::from_millis(DRAIN))) }
+                local.requests_until = local.requests_until.min(at + DRAIN_MS);
+                Event::Left { ticket, result: Ok(Some(Duration::from_millis(DRAIN_MS))) }
             }
             Effect::Join { ticket } => {
                 local.requests_until = SimTime::MAX;
@@ -200,7 +216,7 @@ impl World {
             Effect::VerifyAndStart { ticket, fence, release } => {
                 Event::Started { ticket, result: local.set_process(fence, Some(release.id), at) }
             }
-            Effect::KeepRunning { ticket, .. } => Event::Kept { ticket, result: Ok(()) },
+            Effect::KeepRunning { ticket, .. } => Event::KeepRunningSet { ticket, result: Ok(()) },
             Effect::Probe { ticket } => {
                 let result = is_healthy.then_some(()).ok_or_else(|| ProbeError::Service("status 503".into()));
                 Event::Probed { ticket, result }
@@ -219,11 +235,11 @@ impl World {
     fn report(&mut self, host: HostIndex, service: ServiceIndex, id: ReportId, report: Report) {
         let name = self.scenario.services[service].clone();
         let began = self.at;
-        let act = Act::Report { host: self.cluster.names[host].clone(), service: name, report };
-        self.propose(host, act, move |world, is_accepted| {
+        let mutation = Mutation::Report { host: self.cluster.names[host].clone(), service: name, report };
+        self.propose(host, mutation, move |world, is_accepted| {
             let answer = if is_accepted { Answer::Accepted } else { Answer::Refused(String::new()) };
-            let took = Duration::from_millis(world.at - began);
-            world.feed(host, service, Event::ReportAnswered { id, answer, took });
+            let elapsed = Duration::from_millis(world.at - began);
+            world.deliver_event(host, service, Event::ReportAnswered { id, answer, took: elapsed });
         });
     }
 
@@ -241,11 +257,11 @@ impl World {
                 self.nodes[host].services[service].migration =
                     Some((release, MigrationRun::Running { fence, pid: 2 }));
                 let delay = self.rng.between(100, 4000);
-                self.schedule_in_boot(host, delay, move |world| {
+                self.schedule_for_boot(host, delay, move |world| {
                     let local = &mut world.nodes[host].services[service];
                     local.end_migration(Exit::Code(0));
                     let event = Event::ProcessChanged(local.observe());
-                    world.feed(host, service, event);
+                    world.deliver_event(host, service, event);
                 });
             }
         }

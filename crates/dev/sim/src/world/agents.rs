@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use model::{
     HostId, ReleaseId, Revision,
-    fleet::{Act, Assignment, Declaration, Enrolment, Fleet, Reply, SUPPORTED_LEVEL},
+    fleet::{Assignment, Declaration, Enrolment, Fleet, Mutation, Reply, SUPPORTED_LEVEL},
     host::{Answer, Event, Host, Ledger},
 };
 
@@ -27,18 +27,18 @@ pub(crate) struct HostSim {
     /// The running agent, if any.
     pub(crate) agent: Option<Agent>,
     /// Runs of its agent so far.
-    pub(crate) runs: u64,
-    /// The number of active faults that freeze its agent.
-    pub(crate) frozen: u32,
-    /// The number of active faults that freeze the whole host.
-    pub(crate) stopped: u32,
+    pub(crate) run_count: u64,
+    /// The number of active faults that stall its agent.
+    pub(crate) agent_stalls: u32,
+    /// The number of active faults that stall the whole host.
+    pub(crate) host_stalls: u32,
     /// The number of active faults that fill its disk.
     pub(crate) disk_full: u32,
     /// The extra delay until it receives committed entries.
     pub(crate) lag_ms: u64,
-    pub(crate) power: bool,
+    pub(crate) has_power: bool,
     /// When a leader last heard from it.
-    pub(crate) heard: Option<SimTime>,
+    pub(crate) last_seen: Option<SimTime>,
     pub(crate) boots: u64,
     /// It is permanently gone.
     pub(crate) terminated: bool,
@@ -56,12 +56,12 @@ pub(crate) struct HostSim {
     pub(crate) probe_faults: Vec<u32>,
     /// For each service, the number of active configuration errors.
     pub(crate) config_errors: Vec<u32>,
-    /// The state of the stale member that it follows, if any.
-    pub(crate) behind: Option<Arc<Fleet>>,
+    /// The outdated state of a lagging cluster member from which this host reads, if any.
+    pub(crate) stale_view: Option<Arc<Fleet>>,
     /// When a keeper last lost its record, or a change ended without its process running.
-    pub(crate) disturbed: SimTime,
+    pub(crate) disturbed_at: SimTime,
     /// Set during a rebuild: the delay from its boot until an operator removes its predecessor.
-    pub(crate) rebuilt: Option<u64>,
+    pub(crate) removal_delay: Option<u64>,
     /// The proposal that removes its predecessor.
     pub(crate) removal: Option<usize>,
     /// The numbers of active store faults.
@@ -86,7 +86,7 @@ pub(crate) struct Agent {
     /// The fleet has accepted this host.
     pub(crate) enrolled: bool,
     /// The revision of its enrolment, as far as it knows.
-    enrolled_in: Revision,
+    enrolment_revision: Revision,
     enrolling: bool,
     /// Proposals so far.
     sequence: u64,
@@ -100,7 +100,7 @@ pub(crate) struct Machine {
     pub(crate) host: Host,
     /// The time of its queued deadline event.
     pub(super) wake_at: Option<SimTime>,
-    /// Events that arrived while it was frozen.
+    /// Events that arrived while the agent was stalled.
     pub(crate) waiting: Vec<Event>,
 }
 
@@ -123,13 +123,13 @@ impl World {
             name,
             clock: Clock::new(self.at, offset, rate),
             agent: None,
-            runs: 0,
-            frozen: 0,
-            stopped: 0,
+            run_count: 0,
+            agent_stalls: 0,
+            host_stalls: 0,
             disk_full: 0,
             lag_ms: 0,
-            power: true,
-            heard: None,
+            has_power: true,
+            last_seen: None,
             boots: 1,
             terminated: false,
             removed: false,
@@ -140,25 +140,25 @@ impl World {
             keepers: (0..services).map(|_| Default::default()).collect(),
             probe_faults: vec![0; services],
             config_errors: vec![0; services],
-            behind: None,
-            disturbed: 0,
-            rebuilt: None,
+            stale_view: None,
+            disturbed_at: 0,
+            removal_delay: None,
             removal: None,
             store_empty: 0,
             store_slow: 0,
         });
-        let after = self.rng.below(300);
-        self.schedule(after, SimEvent::Start { host: number });
+        let delay = self.rng.below(300);
+        self.schedule(delay, SimEvent::StartAgent { host: number });
     }
 
     pub(super) fn start_agent(&mut self, host: HostIndex) {
         let node = &self.hosts[host];
-        if node.agent.is_some() || !node.power || node.terminated {
+        if node.agent.is_some() || !node.has_power || node.terminated {
             return;
         }
         if node.disk_full > 0 {
             // With a full disk, the agent exits at once and is restarted.
-            return self.schedule(2000, SimEvent::Start { host });
+            return self.schedule(2000, SimEvent::StartAgent { host });
         }
         let machines = (0..self.services.len())
             .map(|service| Machine {
@@ -168,25 +168,25 @@ impl World {
             })
             .collect();
         let node = &mut self.hosts[host];
-        node.runs += 1;
+        node.run_count += 1;
         node.is_delivery_pending = false;
         node.agent = Some(Agent {
             machines,
             enrolled: false,
-            enrolled_in: Revision(0),
+            enrolment_revision: Revision(0),
             enrolling: false,
             sequence: 0,
             view: None,
             jobs: JobAgent::default(),
         });
-        let run = node.runs;
+        let run = node.run_count;
         self.trace(|| format!("the agent of h{host} starts (run {run})"));
         for service in 0..self.services.len() {
             self.deliver(host, service, run, Event::Booted);
         }
         self.enrol(host);
-        let after = self.rng.below(SIGHTING_INTERVAL_MS);
-        self.schedule(after, SimEvent::SendSighting { host, run });
+        let delay = self.rng.below(SIGHTING_INTERVAL_MS);
+        self.schedule(delay, SimEvent::SendSighting { host, run });
         self.elect_if_needed();
     }
 
@@ -201,7 +201,9 @@ impl World {
     /// Retries a refused enrolment, because the previous host with this name may have been removed.
     pub(super) fn retry_enrolment(&mut self, host: HostIndex, run: u64) {
         let node = &self.hosts[host];
-        if node.runs == run && node.agent.as_ref().is_some_and(|agent| !agent.enrolling && !agent.enrolled) {
+        if node.run_count == run
+            && node.agent.as_ref().is_some_and(|agent| !agent.enrolling && !agent.enrolled)
+        {
             self.enrol(host);
         }
     }
@@ -232,7 +234,7 @@ impl World {
             zone: self.zone(host),
             declares: declares.collect(),
             level: SUPPORTED_LEVEL,
-            obeyed: None,
+            ledger_incarnation: None,
             migrated: Default::default(),
             migrated_before: Default::default(),
             holdings: Default::default(),
@@ -241,21 +243,21 @@ impl World {
         if let Some(agent) = &mut self.hosts[host].agent {
             agent.enrolling = true;
         }
-        self.submit(host, Origin::Enrolment, Act::Enrol(enrolment));
+        self.submit(host, Origin::Enrolment, Mutation::Enrol(enrolment));
     }
 
     /// The proposer id of the agent's current run.
     fn proposer(&self, host: HostIndex) -> String {
-        format!("{}.{}", self.hosts[host].name, self.hosts[host].runs)
+        format!("{}.{}", self.hosts[host].name, self.hosts[host].run_count)
     }
 
     /// Sends a proposal, and retries until it gets a reply.
-    pub(super) fn submit(&mut self, host: HostIndex, origin: Origin, act: Act) {
-        let run = self.hosts[host].runs;
+    pub(super) fn submit(&mut self, host: HostIndex, origin: Origin, mutation: Mutation) {
+        let run = self.hosts[host].run_count;
         let proposer = self.proposer(host);
         let Some(agent) = &mut self.hosts[host].agent else { return };
         agent.sequence += 1;
-        let command = Self::command(proposer, agent.sequence, act);
+        let command = Self::command(proposer, agent.sequence, mutation);
         let proposal = self.add_proposal(host, origin, command);
         self.schedule(0, SimEvent::SendProposal { host, run, proposal });
     }
@@ -263,10 +265,10 @@ impl World {
     pub(super) fn on_reply(&mut self, proposal: usize, run: u64) {
         let host = self.proposals[proposal].host;
         let origin = self.proposals[proposal].origin;
-        if self.proposals[proposal].done || self.hosts[host].runs != run {
+        if self.proposals[proposal].done || self.hosts[host].run_count != run {
             return;
         }
-        if let Origin::Person { push } = origin {
+        if let Origin::Client { push } = origin {
             self.proposals[proposal].done = true;
             let reply = self.proposals[proposal].reply.clone();
             return self.on_client_reply(push, reply);
@@ -275,18 +277,18 @@ impl World {
             return;
         }
         if matches!(origin, Origin::Job) && !self.is_awake(host) {
-            return self.schedule(500, SimEvent::Answered { proposal, run });
+            return self.schedule(500, SimEvent::ReplyArrives { proposal, run });
         }
         self.proposals[proposal].done = true;
         let Some(reply) = self.proposals[proposal].reply.clone() else { return };
         match origin {
             Origin::Machine { service, id } => {
-                let took = self.proposal_age(proposal);
+                let elapsed = self.proposal_age(proposal);
                 let answer = match reply {
                     Reply::Refused(refusal) => Answer::Refused(refusal.to_string()),
                     _ => Answer::Accepted,
                 };
-                self.deliver(host, service, run, Event::ReportAnswered { id, answer, took });
+                self.deliver(host, service, run, Event::ReportAnswered { id, answer, took: elapsed });
             }
             Origin::Enrolment => {
                 let Some(agent) = &mut self.hosts[host].agent else { return };
@@ -295,11 +297,11 @@ impl World {
                 if !agent.enrolled {
                     return self.schedule(REFUSED_RETRY_MS, SimEvent::RetryEnrolment { host, run });
                 }
-                agent.enrolled_in = self.proposals[proposal].revision;
+                agent.enrolment_revision = self.proposals[proposal].revision;
                 self.schedule(1, SimEvent::DeliverState { host });
             }
             Origin::Job => self.on_job_reply(host, proposal, &reply),
-            Origin::Person { .. } | Origin::Detached => (),
+            Origin::Client { .. } | Origin::Detached => (),
         }
     }
 
@@ -314,16 +316,17 @@ impl World {
             self.hosts[host].is_delivery_pending = true;
             return self.schedule(300, SimEvent::DeliverState { host });
         }
-        let old = self.stale_state(host);
-        if old.is_some() {
-            // It asks another member in a while.
+        let stale = self.stale_state(host);
+        if stale.is_some() {
+            // The agent will soon ask another cluster member.
             self.hosts[host].is_delivery_pending = true;
             self.schedule(500, SimEvent::DeliverState { host });
         }
-        let fleet = old.unwrap_or_else(|| self.fleet.clone());
+        let fleet = stale.unwrap_or_else(|| self.fleet.clone());
         let assignment = fleet.assignment(&self.hosts[host].name);
         let is_own_record = assignment.state.as_ref().is_none_or(|state| *state == self.hosts[host].state);
-        // Below level 5, the fleet has dropped `beside_fallback` and `jobs = false`.
+        // Below level 5, the fleet does not record `beside_fallback` and `jobs = false`. Once the level has risen, the
+        // host must enrol again to declare them.
         let mut recorded =
             fleet.hosts.get(&self.hosts[host].name).into_iter().flat_map(|record| &record.services);
         let is_key_unknown = assignment.level >= model::fleet::LEVEL_5
@@ -343,7 +346,7 @@ impl World {
         let mut hooks = self.services.iter().enumerate().filter(|(it, _)| self.scenario.backs_up(host, *it));
         let is_hook_unknown = hooks.any(|(_, name)| assignment.without_backup.contains(name));
         let needs_enrolment = !agent.enrolling
-            && (assignment.needs_enrolment(&proposer, agent.enrolled_in)
+            && (assignment.needs_enrolment(&proposer, agent.enrolment_revision)
                 || is_hook_unknown
                 || is_key_unknown);
         if assignment.enrolled && is_own_record && needs_enrolment {
@@ -365,17 +368,17 @@ impl World {
     /// The stale member's state, if that member answers this time.
     fn stale_state(&mut self, host: HostIndex) -> Option<Arc<Fleet>> {
         let node = &self.hosts[host];
-        let knows = |fleet: &&Arc<Fleet>| {
-            let known = fleet.hosts.get(&node.name);
-            known.is_some_and(|known| known.departed.is_none() && known.state == node.state)
+        let has_host = |fleet: &&Arc<Fleet>| {
+            let record = fleet.hosts.get(&node.name);
+            record.is_some_and(|record| record.departed.is_none() && record.state == node.state)
         };
-        let old = node.behind.as_ref().filter(knows).cloned()?;
-        self.rng.one_in(2).then_some(old)
+        let stale = node.stale_view.as_ref().filter(has_host).cloned()?;
+        self.rng.one_in(2).then_some(stale)
     }
 
     pub(super) fn restart_agent(&mut self, host: HostIndex) {
         self.kill_agent(host);
-        self.schedule(50, SimEvent::Start { host });
+        self.schedule(50, SimEvent::StartAgent { host });
     }
 
     fn enrol_again(&mut self, host: HostIndex, fleet: &Arc<Fleet>) {
@@ -388,7 +391,7 @@ impl World {
     }
 
     fn assign(&mut self, host: HostIndex, mut assignment: Assignment) {
-        let run = self.hosts[host].runs;
+        let run = self.hosts[host].run_count;
         for service in 0..self.services.len() {
             let name = self.services[service].clone();
             if let Some(assigned) = assignment.services.remove(&name) {
@@ -400,7 +403,7 @@ impl World {
 
     pub(super) fn send_sighting(&mut self, host: HostIndex, run: u64) {
         let node = &self.hosts[host];
-        if node.runs != run || node.agent.is_none() {
+        if node.run_count != run || node.agent.is_none() {
             return;
         }
         self.schedule(SIGHTING_INTERVAL_MS, SimEvent::SendSighting { host, run });
@@ -411,10 +414,10 @@ impl World {
             && self.is_awake(host)
             && self.is_awake(leader)
             && self.network.can_send(host, leader)
-            && !self.is_lost()
+            && !self.should_drop_message()
         {
-            let after = self.message_latency();
-            self.schedule(after, SimEvent::SightingArrives { host });
+            let delay = self.message_latency();
+            self.schedule(delay, SimEvent::SightingArrives { host });
             self.fetch_secrets(host);
         }
     }

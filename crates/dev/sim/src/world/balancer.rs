@@ -19,9 +19,9 @@ pub(crate) struct Balancer {
     pub(crate) throttled: u32,
     pub(crate) slow: u32,
     pub(crate) answers_lost: u32,
-    pub(crate) stale: u64,
-    pub(crate) registers_late: u64,
-    pub(crate) drains: Option<u64>,
+    pub(crate) staleness_ms: u64,
+    pub(crate) registration_delay_ms: u64,
+    pub(crate) drain_override_ms: Option<u64>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -30,9 +30,9 @@ pub(crate) struct Target {
     /// The result of the last health check.
     last_check: Option<bool>,
     /// The number of deregistrations. Each cancels earlier registrations that are still delayed.
-    pub(crate) leaves: u64,
+    pub(crate) deregistrations: u64,
     /// When it was last deregistered.
-    pub(crate) left: SimTime,
+    pub(crate) deregistered_at: SimTime,
     /// The start of its current period in service.
     pub(crate) in_service_since: Option<SimTime>,
     /// When it first got requests after its last registration.
@@ -53,7 +53,7 @@ pub(crate) enum Registration {
 
 impl World {
     /// The target's real state.
-    pub(crate) fn standing(&self, instance: Instance) -> TargetHealth {
+    pub(crate) fn target_health(&self, instance: Instance) -> TargetHealth {
         let target = self.target(instance);
         match (target.registration, target.last_check) {
             (Registration::Absent, _) => TargetHealth::Absent,
@@ -68,29 +68,31 @@ impl World {
     /// The state that the API reports, which may be stale.
     pub(crate) fn reported_health(&self, instance: Instance) -> TargetHealth {
         let balancer = &self.balancers[instance.service];
-        let then = self.at.saturating_sub(balancer.stale);
-        if balancer.stale == 0 {
-            return self.standing(instance);
+        let as_of = self.at.saturating_sub(balancer.staleness_ms);
+        if balancer.staleness_ms == 0 {
+            return self.target_health(instance);
         }
-        let history = self.target(instance).history.iter().rev().find(|(at, _)| *at <= then);
-        history.map_or_else(|| self.standing(instance), |(_, was)| was.clone())
+        let history = self.target(instance).history.iter().rev().find(|(at, _)| *at <= as_of);
+        history.map_or_else(|| self.target_health(instance), |(_, health)| health.clone())
     }
 
-    /// The combined state of several targets: the worst, unless all agree.
+    /// The combined state of several targets: unhealthy if any is, or else their common state. Mixed states give
+    /// `Draining` if all targets have left, and `Initial` otherwise.
     pub(super) fn combined_health(&self, instances: &[Instance]) -> TargetHealth {
         let all: Vec<_> = instances.iter().map(|instance| self.reported_health(*instance)).collect();
-        let unhealthy = all.iter().find(|one| matches!(one, TargetHealth::Unhealthy { .. }));
-        let have_left = all.iter().all(|one| matches!(one, TargetHealth::Absent | TargetHealth::Draining));
-        match unhealthy.or(all.first().filter(|first| all.iter().all(|one| one == *first))) {
+        let unhealthy = all.iter().find(|health| matches!(health, TargetHealth::Unhealthy { .. }));
+        let have_left =
+            all.iter().all(|health| matches!(health, TargetHealth::Absent | TargetHealth::Draining));
+        match unhealthy.or(all.first().filter(|first| all.iter().all(|health| health == *first))) {
             Some(health) => health.clone(),
             None if have_left => TargetHealth::Draining,
             None => TargetHealth::Initial,
         }
     }
 
-    /// Whether it sends requests to this host.
-    pub(crate) fn routes(&self, instance: Instance) -> bool {
-        self.standing(instance) == TargetHealth::InService
+    /// Whether the balancer sends requests to this instance.
+    pub(crate) fn routes_to(&self, instance: Instance) -> bool {
+        self.target_health(instance) == TargetHealth::InService
     }
 
     pub(super) fn register(&mut self, instance: Instance) {
@@ -102,24 +104,24 @@ impl World {
     }
 
     /// Completes a delayed registration, unless the target has left meanwhile.
-    pub(super) fn register_late(&mut self, instance: Instance, leaves: u64) {
-        if self.target(instance).leaves == leaves {
+    pub(super) fn register_late(&mut self, instance: Instance, deregistrations: u64) {
+        if self.target(instance).deregistrations == deregistrations {
             self.register(instance);
         }
     }
 
     pub(super) fn deregister(&mut self, instance: Instance) {
-        self.target_mut(instance).leaves += 1;
+        self.target_mut(instance).deregistrations += 1;
         if self.target(instance).registration != Registration::Registered {
             return;
         }
         let drain = self.drain_time(instance.service);
-        self.target_mut(instance).left = self.at;
+        self.target_mut(instance).deregistered_at = self.at;
         self.set_registration(instance, Registration::Draining(self.at + drain));
     }
 
     fn drain_time(&self, service: ServiceIndex) -> u64 {
-        self.balancers[service].drains.unwrap_or(self.scenario.service(service).drain.ms())
+        self.balancers[service].drain_override_ms.unwrap_or(self.scenario.service(service).drain.ms())
     }
 
     /// The drain time that the API reports. A quarter of the balancers report the real time, a quarter report the usual
@@ -153,9 +155,9 @@ impl World {
 
     fn record_health(&mut self, instance: Instance) {
         let at = self.at;
-        let now = self.standing(instance);
+        let health = self.target_health(instance);
         let target = self.target_mut(instance);
-        if now == TargetHealth::InService {
+        if health == TargetHealth::InService {
             target.in_service_since.get_or_insert(at);
             target.first_in_service.get_or_insert(at);
         } else {
@@ -164,7 +166,7 @@ impl World {
         while target.history.len() > 1 && target.history[1].0 + HISTORY_MS < at {
             target.history.pop_front();
         }
-        target.history.push_back((at, now));
+        target.history.push_back((at, health));
         self.check_traffic(instance);
     }
 
@@ -176,8 +178,8 @@ impl World {
         }
         target.is_check_pending = true;
         let (min, max) = CHECK_DELAY_MS;
-        let after = self.rng.between(min, max);
-        self.schedule(after, SimEvent::Check { instance });
+        let delay = self.rng.between(min, max);
+        self.schedule(delay, SimEvent::HealthCheck { instance });
     }
 
     pub(super) fn run_health_check(&mut self, instance: Instance) {

@@ -2,7 +2,9 @@
 
 use model::{
     ReleaseId, RolloutId,
-    fleet::{Act, Basis, ChannelReading, Evidence, Found, Lock, Operator, Reply, Request, Verdict},
+    fleet::{
+        Basis, ChannelReading, Evidence, Lock, Mutation, Operator, Reply, Request, ResolvedContent, Verdict,
+    },
 };
 
 use super::{Origin, SimEvent, World};
@@ -18,7 +20,7 @@ const CHANNEL: &str = "https://example.com/stable";
 
 /// A push, and the rollout with which it was acknowledged.
 #[derive(Debug, Clone)]
-pub(crate) struct Pushed {
+pub(crate) struct PushRecord {
     pub(crate) service: ServiceIndex,
     pub(crate) release: ReleaseId,
     pub(crate) acknowledged: Option<RolloutId>,
@@ -26,29 +28,29 @@ pub(crate) struct Pushed {
 
 impl World {
     /// Sends a request for a service.
-    pub(super) fn ask(&mut self, service: ServiceIndex, request: Request) {
+    pub(super) fn send_request(&mut self, service: ServiceIndex, request: Request) {
         let push = match &request {
             Request::Push { release, .. } => {
-                self.pushed.push(Pushed { service, release: release.id.clone(), acknowledged: None });
-                Some(self.pushed.len() - 1)
+                self.pushes.push(PushRecord { service, release: release.id.clone(), acknowledged: None });
+                Some(self.pushes.len() - 1)
             }
             _ => None,
         };
         let by = self.caller();
-        let act = Act::Ask { service: self.services[service].clone(), by, request };
-        self.send_as_client(act, push);
+        let mutation = Mutation::Request { service: self.services[service].clone(), by, request };
+        self.send_as_client(mutation, push);
     }
 
     /// Sends a client's command through any agent, and retries until it gets a reply.
-    pub(super) fn send_as_client(&mut self, act: Act, push: Option<usize>) {
-        self.send_as_client_later(1, act, push);
+    pub(super) fn send_as_client(&mut self, mutation: Mutation, push: Option<usize>) {
+        self.send_as_client_later(1, mutation, push);
     }
 
-    fn send_as_client_later(&mut self, after: u64, act: Act, push: Option<usize>) {
+    fn send_as_client_later(&mut self, delay: u64, mutation: Mutation, push: Option<usize>) {
         self.client_requests += 1;
-        let command = Self::command(format!("person {}", self.client_requests), 1, act);
-        let proposal = self.add_proposal(0, Origin::Person { push }, command);
-        self.schedule(after, SimEvent::ClientRequest { proposal, tries: 0 });
+        let command = Self::command(format!("person {}", self.client_requests), 1, mutation);
+        let proposal = self.add_proposal(0, Origin::Client { push }, command);
+        self.schedule(delay, SimEvent::ClientRequest { proposal, tries: 0 });
     }
 
     pub(super) fn try_client_request(&mut self, proposal: usize, tries: u32) {
@@ -60,13 +62,13 @@ impl World {
             self.proposals[proposal].done = true;
             return;
         }
-        if self.working_leader().is_some() && !self.is_lost() {
+        if self.working_leader().is_some() && !self.should_drop_message() {
             let command = self.proposals[proposal].command.clone();
             let reply = self.commit(&command);
-            if !self.is_lost() {
+            if !self.should_drop_message() {
                 self.proposals[proposal].done = true;
                 self.proposals[proposal].reply = Some(reply.clone());
-                if let Origin::Person { push } = self.proposals[proposal].origin {
+                if let Origin::Client { push } = self.proposals[proposal].origin {
                     self.on_client_reply(push, Some(reply));
                 }
                 return;
@@ -76,35 +78,35 @@ impl World {
     }
 
     /// Whether a person has sent such a request.
-    pub(crate) fn was_asked(&self, is_wanted: impl Fn(&Request) -> bool) -> bool {
-        self.committed
-            .iter()
-            .any(|command| matches!(&command.act, Act::Ask { request, .. } if is_wanted(request)))
+    pub(crate) fn was_requested(&self, predicate: impl Fn(&Request) -> bool) -> bool {
+        self.committed.iter().any(
+            |command| matches!(&command.mutation, Mutation::Request { request, .. } if predicate(request)),
+        )
     }
 
     pub(super) fn on_client_reply(&mut self, push: Option<usize>, reply: Option<Reply>) {
         if let (Some(push), Some(Reply::Accepted(rollout) | Reply::Joined(rollout))) = (push, reply) {
-            self.pushed[push].acknowledged = Some(rollout);
+            self.pushes[push].acknowledged = Some(rollout);
         }
     }
 
     pub(super) fn push(&mut self, service: ServiceIndex, release: usize) {
         let spec = self.scenario.service(service);
         let release = spec.releases[release].release();
-        let first = self.pushed.iter().all(|pushed| pushed.service != service);
+        let first = self.pushes.iter().all(|pushed| pushed.service != service);
         let policy = (first || self.lacks_policy(service)).then(|| spec.policies[0].clone());
-        self.ask(
+        self.send_request(
             service,
             Request::Push { release, policy, options: Default::default(), provenance: Default::default() },
         );
     }
 
     pub(super) fn push_again(&mut self, service: ServiceIndex) {
-        let last = self.pushed.iter().rev().find(|pushed| pushed.service == service);
+        let last = self.pushes.iter().rev().find(|pushed| pushed.service == service);
         let Some(release) = last.map(|pushed| pushed.release.clone()) else { return };
         let release = self.release_spec(service, &release).release();
         let policy = self.lacks_policy(service).then(|| self.scenario.service(service).policies[0].clone());
-        self.ask(
+        self.send_request(
             service,
             Request::Push { release, policy, options: Default::default(), provenance: Default::default() },
         );
@@ -113,13 +115,13 @@ impl World {
     /// Two operators decide from the same status, and their requests arrive in any order.
     pub(super) fn race(&mut self, service: ServiceIndex, abort: bool) {
         let name = self.services[service].clone();
-        let active = self.fleet.services.get(&name).and_then(|known| known.active);
+        let active = self.fleet.services.get(&name).and_then(|record| record.active);
         let basis = Some(Basis { revision: self.fleet.revision, active });
         let second = if abort { Request::Abort { leave: false } } else { Request::Rollback };
-        for (who, request) in [("ann", Request::Rollback), ("bob", second)] {
-            let by = Operator { basis, ..Operator::new(who, "the alarm") };
+        for (operator, request) in [("ann", Request::Rollback), ("bob", second)] {
+            let by = Operator { basis, ..Operator::new(operator, "the alarm") };
             let delay = 1 + self.rng.below(MAX_THINK_TIME_MS);
-            self.send_as_client_later(delay, Act::Ask { service: name.clone(), by, request }, None);
+            self.send_as_client_later(delay, Mutation::Request { service: name.clone(), by, request }, None);
         }
     }
 
@@ -128,22 +130,32 @@ impl World {
         if self.lacks_policy(service) {
             return;
         }
-        let known = self.fleet.services.get(&self.services[service]);
-        let before = known.and_then(|known| known.channels.get(CHANNEL)).map(|reading| reading.mark.clone());
-        let (mark, found) =
-            match release.map(|release| self.scenario.service(service).releases[release].release()) {
-                Some(release) => {
-                    (release.id.to_string(), Found::Release { release, provenance: Default::default() })
-                }
-                None => ("error page".to_owned(), Found::Unfit { reason: "it is no pointer".into() }),
-            };
-        self.ask(service, Request::Follow(ChannelReading { channel: CHANNEL.into(), before, mark, found }));
+        let record = self.fleet.services.get(&self.services[service]);
+        let before =
+            record.and_then(|record| record.channels.get(CHANNEL)).map(|reading| reading.fingerprint.clone());
+        let (fingerprint, content) = match release
+            .map(|release| self.scenario.service(service).releases[release].release())
+        {
+            Some(release) => {
+                (release.id.to_string(), ResolvedContent::Release { release, provenance: Default::default() })
+            }
+            None => {
+                ("error page".to_owned(), ResolvedContent::Unusable { reason: "it is no pointer".into() })
+            }
+        };
+        self.send_request(
+            service,
+            Request::Follow(ChannelReading { channel: CHANNEL.into(), before, fingerprint, content }),
+        );
     }
 
     pub(super) fn drain_host(&mut self, host: HostIndex) {
         let host = self.hosts[host].name.clone();
         let services = self.services.iter().cloned().collect();
-        self.send_as_client(Act::DrainHost { host, services, by: Operator::new("ann", "a reboot") }, None);
+        self.send_as_client(
+            Mutation::DrainHost { host, services, by: Operator::new("ann", "a reboot") },
+            None,
+        );
     }
 
     /// An operator breaks the slot that the status shows now.
@@ -153,34 +165,35 @@ impl World {
             self.fleet.hosts.get(&name).and_then(|record| record.services.get(&self.services[service]));
         if let Some(fence) = host_service.and_then(|record| record.change.as_ref()).map(|change| change.fence)
         {
-            self.ask_after_delay(service, Request::BreakGrant { lock: Lock::SlotOf(name), fence });
+            self.send_after_think_time(service, Request::BreakGrant { lock: Lock::SlotOf(name), fence });
         }
     }
 
     /// An operator breaks the migration lock that the status shows now.
-    pub(super) fn break_migration_lock(&mut self, service: ServiceIndex, again: bool) {
-        let known = self.fleet.services.get(&self.services[service]);
-        let lock = known.and_then(|known| known.migration_lock.as_ref());
+    pub(super) fn break_migration_lock(&mut self, service: ServiceIndex, retry: bool) {
+        let record = self.fleet.services.get(&self.services[service]);
+        let lock = record.and_then(|record| record.migration_lock.as_ref());
         if let Some((fence, release)) = lock.map(|lock| (lock.fence, lock.release.id.clone())) {
-            let after = self.ask_after_delay(service, Request::BreakGrant { lock: Lock::Migration, fence });
-            if again {
+            let delay =
+                self.send_after_think_time(service, Request::BreakGrant { lock: Lock::Migration, fence });
+            if retry {
                 let request = Request::ResolveMigration { release, verdict: Verdict::Retry };
-                self.ask_later(after + 500, service, request);
+                self.send_request_later(delay + 500, service, request);
             }
         }
     }
 
     /// Sends a request after a random delay, which it returns in milliseconds.
-    fn ask_after_delay(&mut self, service: ServiceIndex, request: Request) -> u64 {
+    fn send_after_think_time(&mut self, service: ServiceIndex, request: Request) -> u64 {
         let delay = 1 + self.rng.below(MAX_THINK_TIME_MS);
-        self.ask_later(delay, service, request);
+        self.send_request_later(delay, service, request);
         delay
     }
 
-    fn ask_later(&mut self, after: u64, service: ServiceIndex, request: Request) {
+    fn send_request_later(&mut self, delay: u64, service: ServiceIndex, request: Request) {
         let by = Operator::new("ann", "because");
-        let act = Act::Ask { service: self.services[service].clone(), by, request };
-        self.send_as_client_later(after, act, None);
+        let mutation = Mutation::Request { service: self.services[service].clone(), by, request };
+        self.send_as_client_later(delay, mutation, None);
     }
 
     /// An operator resolves a migration whose result is unknown.
@@ -190,53 +203,53 @@ impl World {
             1 => Verdict::Failed,
             _ => Verdict::Retry,
         };
-        let known = self.fleet.services.get(&self.services[service]);
-        let last = known.and_then(|known| known.migrations.keys().next_back().cloned());
+        let record = self.fleet.services.get(&self.services[service]);
+        let last = record.and_then(|record| record.migrations.keys().next_back().cloned());
         if let Some(release) = last {
-            self.ask(service, Request::ResolveMigration { release, verdict });
+            self.send_request(service, Request::ResolveMigration { release, verdict });
         }
     }
 
     pub(super) fn unquarantine(&mut self, service: ServiceIndex) {
-        let known = self.fleet.services.get(&self.services[service]);
+        let record = self.fleet.services.get(&self.services[service]);
         let quarantined: Vec<ReleaseId> =
-            known.map(|known| known.quarantine.keys().cloned().collect()).unwrap_or_default();
+            record.map(|record| record.quarantine.keys().cloned().collect()).unwrap_or_default();
         for release in quarantined {
-            self.ask(service, Request::ReleaseQuarantine { release });
+            self.send_request(service, Request::ReleaseQuarantine { release });
         }
     }
 
     /// An operator removes the predecessor of a rebuilt host.
     pub(super) fn remove_predecessor(&mut self, host: HostIndex) {
         let node = &self.hosts[host];
-        let known = self.fleet.hosts.get(&node.name);
-        if !known.is_some_and(|known| known.departed.is_none() && known.state != node.state) {
+        let record = self.fleet.hosts.get(&node.name);
+        if !record.is_some_and(|record| record.departed.is_none() && record.state != node.state) {
             return;
         }
         // A second request while the first is pending would remove the new host.
-        let asked = node.removal.and_then(|proposal| self.proposals.get(proposal));
-        if asked.is_some_and(|proposal| !proposal.done) {
+        let removal = node.removal.and_then(|proposal| self.proposals.get(proposal));
+        if removal.is_some_and(|proposal| !proposal.done) {
             return;
         }
         let by = Operator::new("ann", "it was built anew");
-        let act = Act::Depart { host: node.name.clone(), evidence: Evidence::Removed(by) };
+        let mutation = Mutation::Depart { host: node.name.clone(), evidence: Evidence::Removed(by) };
         self.hosts[host].removal = Some(self.proposals.len());
-        self.send_as_client(act, None);
+        self.send_as_client(mutation, None);
     }
 
     /// Commits the departure of a host that the cloud or an operator has reported as gone.
     pub(super) fn commit_departure(&mut self, host: HostIndex) {
         if self.working_leader().is_none() {
-            return self.schedule(1000, SimEvent::Evidence { host });
+            return self.schedule(1000, SimEvent::TerminationReported { host });
         }
         let evidence = if self.hosts[host].removed {
             Evidence::Removed(Operator::new("ann", "it burns"))
         } else {
             Evidence::Terminated
         };
-        let act = Act::Depart { host: self.hosts[host].name.clone(), evidence };
+        let mutation = Mutation::Depart { host: self.hosts[host].name.clone(), evidence };
         self.client_requests += 1;
-        let command = Self::command(format!("inventory {}", self.client_requests), 1, act);
+        let command = Self::command(format!("inventory {}", self.client_requests), 1, mutation);
         self.commit(&command);
         self.elect_if_needed();
     }

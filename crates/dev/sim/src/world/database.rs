@@ -2,11 +2,13 @@
 
 use model::{
     Policy, Release, ReleaseId,
-    fleet::{Halting, MigrationState, Obstacle, PushOptions, Request, RolloutPhase, Service, Task, Verdict},
-    planner::{Hold, Why},
+    fleet::{
+        HaltedPhase, MigrationState, Obstacle, PushOptions, Request, RolloutPhase, Service, Task, Verdict,
+    },
+    planner::{Hold, HoldReason},
 };
 
-use super::{Instance, World, settling::ROUND};
+use super::{Instance, World, settling::ROUND_INTERVAL_MS};
 use crate::{ServiceIndex, scenario::Millis};
 
 /// The operator gives up on blocked rollouts once in this many rounds.
@@ -17,7 +19,7 @@ impl World {
         self.fleet.services.get(&self.services[service])
     }
 
-    /// Whether the fleet has yet to learn that the service shares the database. Each push then brings the policy.
+    /// Whether the service still lacks the policy that declares its shared database. Until then, each push includes it.
     pub(super) fn lacks_policy(&self, service: ServiceIndex) -> bool {
         self.scenario.database.is_some()
             && self.service_record(service).is_none_or(|it| it.policy == Policy::default())
@@ -30,13 +32,13 @@ impl World {
         let release = self.scenario.service(services[0]).releases[release].release();
         let also = services[1..].iter().map(|service| self.services[*service].clone()).collect();
         let options = PushOptions { also, downtime, rename_from: None };
-        self.ask(
+        self.send_request(
             services[0],
             Request::Push { release, policy: None, provenance: Default::default(), options },
         );
     }
 
-    /// The database itself is restored at the moment when the fleet accepts this.
+    /// Sends `schema set` for the previous release. The simulated database is restored when the fleet accepts that.
     pub(super) fn restore(&mut self, service: ServiceIndex) {
         let previous = self
             .service_record(service)
@@ -45,13 +47,16 @@ impl World {
         let newest = self
             .service_record(service)
             .and_then(|it| it.active().map_or(it.last_completed(), |it| it.target.as_ref()));
-        // Chosen by the time, so that the seed's other draws stay the same.
+        // Choose by the time instead of a random number, so that the seed's other draws stay the same.
         let undo =
             newest.filter(|it| it.migrates && self.at % 4 == 1).map(|it| it.id.clone()).into_iter().collect();
-        self.ask(service, Request::SetSchema { generation, undo, keep_migrations: self.at % 4 == 2 });
+        self.send_request(
+            service,
+            Request::SetSchema { generation, undo, keep_migrations: self.at % 4 == 2 },
+        );
     }
 
-    /// The duration and exit code of a program that starts now.
+    /// The duration and exit code of a migration, contract or backup that starts now.
     pub(super) fn draw_task_result(
         &mut self,
         task: Task,
@@ -62,14 +67,14 @@ impl World {
             return (Millis(500), 1);
         }
         if task == Task::Migrate {
-            return self.release_spec(instance.service, release).migrates_on(instance.host);
+            return self.release_spec(instance.service, release).migration_on(instance.host);
         }
         let failing = self.scenario.database.as_ref().map_or(0, |database| database.failing);
-        let takes = Millis(*self.rng.pick(&[0, 500, 5000]));
+        let duration = Millis(*self.rng.pick(&[0, 500, 5000]));
         if !self.settling && self.rng.per_mille(failing) {
-            *self.rng.pick(&[(takes, 1), (Millis(60_000), 0)])
+            *self.rng.pick(&[(duration, 1), (Millis(60_000), 0)])
         } else {
-            (takes, 0)
+            (duration, 0)
         }
     }
 
@@ -79,33 +84,33 @@ impl World {
     }
 
     pub(super) fn resolve_database_holds(&mut self) {
-        let round = self.at / ROUND;
+        let round = self.at / ROUND_INTERVAL_MS;
         for service in 0..self.services.len() {
-            let Some(known) = self.service_record(service) else { continue };
+            let Some(record) = self.service_record(service) else { continue };
             let mut requests = Vec::new();
             let mut is_blocked = false;
             for hold in self.holds(service) {
-                is_blocked |= hold.rollout == known.active && needs_operator(&hold.why);
+                is_blocked |= hold.rollout == record.active && needs_operator(&hold.why);
                 match &hold.why {
-                    Why::ContractFailed { release, .. } => {
+                    HoldReason::ContractFailed { release, .. } => {
                         let verdict =
                             if round.is_multiple_of(2) { Verdict::Retry } else { Verdict::Succeeded };
                         requests.push(Request::ResolveMigration { release: release.clone(), verdict });
                     }
-                    Why::Blocked { obstacle: Obstacle::ContractPending { .. } } => {
+                    HoldReason::Blocked { obstacle: Obstacle::ContractPending { .. } } => {
                         requests.push(Request::Contract);
                     }
-                    Why::BudgetSpent { .. } | Why::MigrationFailed { .. } => is_blocked = true,
+                    HoldReason::BudgetSpent { .. } | HoldReason::MigrationFailed { .. } => is_blocked = true,
                     _ => (),
                 }
             }
-            is_blocked |= known
-                .active()
-                .is_some_and(|it| matches!(it.phase, RolloutPhase::Halted { during: Halting::Rolling, .. }));
+            is_blocked |= record.active().is_some_and(|it| {
+                matches!(it.phase, RolloutPhase::Halted { during: HaltedPhase::Rolling, .. })
+            });
             if let Some(active) =
-                known.active().filter(|_| is_blocked && round.is_multiple_of(GIVE_UP_ROUNDS))
+                record.active().filter(|_| is_blocked && round.is_multiple_of(GIVE_UP_ROUNDS))
             {
-                if let Some(before) = active.before.as_ref().filter(|before| !known.allows(before)) {
+                if let Some(before) = active.before.as_ref().filter(|before| !record.allows(before)) {
                     requests.extend([
                         Request::Pause,
                         Request::SetSchema {
@@ -115,46 +120,47 @@ impl World {
                         },
                     ]);
                 }
-                // The second is refused if the first has started a rollback.
+                // The second abort is refused if the first has started a rollback.
                 requests.extend([false, true].map(|leave| Request::Abort { leave }));
             }
-            requests.into_iter().for_each(|request| self.ask(service, request));
+            requests.into_iter().for_each(|request| self.send_request(service, request));
         }
     }
 
     fn is_held(&self, service: ServiceIndex) -> bool {
-        self.holds(service).any(|hold| needs_operator(&hold.why) || hold.why == Why::NoHosts)
+        self.holds(service).any(|hold| needs_operator(&hold.why) || hold.why == HoldReason::NoHosts)
     }
 
     /// Whether the completed release does not fit the database, and a hold says so.
     pub(super) fn awaits_newer_release(&self, service: ServiceIndex) -> bool {
         self.is_held(service)
-            && self.service_record(service).is_some_and(|known| {
-                known.last_completed().is_some_and(|last| {
-                    !known.allows(last)
-                        || known.is_ahead(last)
+            && self.service_record(service).is_some_and(|record| {
+                record.last_completed().is_some_and(|last| {
+                    !record.allows(last)
+                        || record.is_ahead(last)
                         || last.schema.is_some()
-                            && known.migration(last, &self.hosts[0].name) == MigrationState::Never
+                            && record.migration(last, &self.hosts[0].name) == MigrationState::Never
                 })
             })
     }
 
-    /// No program runs, and each remaining contract is manual or held with a reason.
+    /// Whether no migration lock is taken, and each remaining contract is manual or blocked with a reason.
     pub(super) fn is_database_settled(&self) -> bool {
         self.scenario.database.is_none()
             || (0..self.services.len()).all(|service| {
-                self.service_record(service).is_none_or(|known| {
-                    let is_due = known
+                self.service_record(service).is_none_or(|record| {
+                    let is_due = record
                         .contract
                         .as_ref()
-                        .is_some_and(|it| it.due_in(&known.policy, it.waited).is_some());
-                    known.migration_lock.is_none() && (!is_due || self.is_held(service))
+                        .is_some_and(|it| it.due_in(&record.policy, it.waited).is_some());
+                    record.migration_lock.is_none() && (!is_due || self.is_held(service))
                 })
             })
     }
 }
 
-/// A wait for another service or a job must end without an operator, so that deadlocks are detected.
-fn needs_operator(why: &Why) -> bool {
-    matches!(why, Why::Blocked { obstacle } | Why::Misfit { obstacle, .. } if !matches!(obstacle, Obstacle::OtherService { .. } | Obstacle::JobRunning { .. }))
+/// Whether the operator should resolve this hold. Waits for another service or a job are left alone, so that a deadlock
+/// fails the run.
+fn needs_operator(why: &HoldReason) -> bool {
+    matches!(why, HoldReason::Blocked { obstacle } | HoldReason::SchemaMismatch { obstacle, .. } if !matches!(obstacle, Obstacle::OtherService { .. } | Obstacle::JobRunning { .. }))
 }

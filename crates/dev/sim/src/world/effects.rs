@@ -27,14 +27,20 @@ pub(crate) struct Caller {
 }
 
 impl World {
-    pub(super) fn call(&mut self, host: HostIndex, service: ServiceIndex, run: u64, effect: Effect) {
+    pub(super) fn execute_effect(
+        &mut self,
+        host: HostIndex,
+        service: ServiceIndex,
+        run: u64,
+        effect: Effect,
+    ) {
         let node = &self.hosts[host];
-        let gone = node.runs != run || node.agent.is_none();
+        let is_agent_dead = node.run_count != run || node.agent.is_none();
         // A dead agent's call arrives only if it had already been sent.
-        if !node.power || gone && self.rng.one_in(2) {
+        if !node.has_power || is_agent_dead && self.rng.one_in(2) {
             return;
         }
-        if node.stopped != 0 {
+        if node.host_stalls != 0 {
             return self.schedule(700, SimEvent::Call { host, service, run, effect: Box::new(effect) });
         }
         let (only, effect) = effect.by_instances();
@@ -42,49 +48,52 @@ impl World {
         let instance = Instance { host, service, side, index: 0 };
         let selected = |instance: &Instance| only.as_ref().is_none_or(|only| only.contains(&instance.index));
         let instances: &[Instance] = &self.instances(instance).filter(selected).collect::<Vec<_>>();
-        let from = Caller { instance, run };
+        let caller = Caller { instance, run };
         match effect {
             Effect::Observe { ticket } => {
-                let result = Ok(self.observed(instance));
-                self.answer(from, 1, Event::Observed { ticket, result });
+                let result = Ok(self.observation(instance));
+                self.answer(caller, 1, Event::Observed { ticket, result });
             }
-            // Each host queries for itself. A shared answer would be valid no longer than its own.
-            Effect::QueryStanding { ticket, .. } => self.query_standing(from, instances, ticket),
-            Effect::Leave { ticket, .. } => self.balance(from, instances, ticket, false),
-            Effect::Join { ticket } => self.balance(from, instances, ticket, true),
+            // Each host queries the balancer itself. Answers shared between hosts are not simulated, because they stay
+            // valid no longer than a host's own answer.
+            Effect::QueryTargetHealth { ticket, .. } => self.query_target_health(caller, instances, ticket),
+            Effect::Leave { ticket, .. } => self.join_or_leave(caller, instances, ticket, false),
+            Effect::Join { ticket } => self.join_or_leave(caller, instances, ticket, true),
             Effect::QueryStaged { ticket } => {
                 let result = Ok(self.hosts[host].disks[service].staged.clone());
-                self.answer(from, 1, Event::StagedRead { ticket, result });
+                self.answer(caller, 1, Event::StagedRead { ticket, result });
             }
             Effect::Stage { ticket, release, .. } => {
-                let after = if self.hosts[host].store_slow > 0 { SLOW_STORE_MS } else { self.call_latency() };
+                let delay = if self.hosts[host].store_slow > 0 { SLOW_STORE_MS } else { self.call_latency() };
                 let result = self.stage(host, service, &release);
-                self.answer(from, after, Event::StageEnded { ticket, result });
+                self.answer(caller, delay, Event::StageEnded { ticket, result });
             }
             Effect::Collect { ticket, keep } => {
                 let result = Ok(self.collect(host, service, &keep));
-                self.answer(from, 1, Event::Collected { ticket, result });
+                self.answer(caller, 1, Event::Collected { ticket, result });
             }
             Effect::PrestartCheck { ticket, releases, .. } => {
-                let outlook = self.prestart_check(host, &releases);
-                self.answer(from, 1, Event::PrestartChecked { ticket, outlook });
+                let result = self.prestart_check(host, &releases);
+                self.answer(caller, 1, Event::PrestartChecked { ticket, obstacles: result });
             }
-            Effect::Stop { ticket, fence, grace, .. } => self.stop(from, instances, ticket, fence, ms(grace)),
+            Effect::Stop { ticket, fence, grace, .. } => {
+                self.stop(caller, instances, ticket, fence, ms(grace));
+            }
             Effect::VerifyAndStart { ticket, fence, release } => {
-                self.start(from, instances, ticket, fence, &release);
+                self.start(caller, instances, ticket, fence, &release);
             }
-            Effect::KeepRunning { ticket, fence, keep } => {
-                self.keep_running(from, instances, ticket, fence, keep);
+            Effect::KeepRunning { ticket, fence, auto_restart: keep } => {
+                self.keep_running(caller, instances, ticket, fence, keep);
             }
-            Effect::Probe { ticket } => self.probe(from, instances, ticket),
+            Effect::Probe { ticket } => self.probe(caller, instances, ticket),
             Effect::Migrate { ticket, fence, release, step } => {
-                self.migrate(from, ticket, fence, &release, step);
+                self.migrate(caller, ticket, fence, &release, step);
             }
             Effect::StopMigration { ticket, fence, .. } => {
-                self.stop_migration(from, ticket, fence);
+                self.stop_migration(caller, ticket, fence);
             }
             Effect::ReadTail { ticket, .. } => {
-                self.answer(from, 1, Event::TailRead { ticket, result: Ok("the end".into()) });
+                self.answer(caller, 1, Event::TailRead { ticket, result: Ok("the end".into()) });
             }
             Effect::Persist(_)
             | Effect::Propose { .. }
@@ -94,27 +103,27 @@ impl World {
         }
     }
 
-    fn answer(&mut self, from: Caller, after: u64, event: Event) {
-        let Caller { instance: Instance { host, service, .. }, run } = from;
-        self.schedule(after, SimEvent::ToMachine { host, service, run, event: Box::new(event) });
+    fn answer(&mut self, caller: Caller, delay: u64, event: Event) {
+        let Caller { instance: Instance { host, service, .. }, run } = caller;
+        self.schedule(delay, SimEvent::ToMachine { host, service, run, event: Box::new(event) });
     }
 
-    fn probe(&mut self, from: Caller, instances: &[Instance], ticket: Ticket) {
-        let result = if self.hosts[from.instance.host].probe_faults[from.instance.service] > 0 {
+    fn probe(&mut self, caller: Caller, instances: &[Instance], ticket: Ticket) {
+        let result = if self.hosts[caller.instance.host].probe_faults[caller.instance.service] > 0 {
             Err(ProbeError::NotRun("ask the service: no such program".to_owned()))
         } else if instances.iter().all(|instance| self.serves(*instance)) {
             Ok(())
         } else {
             Err(ProbeError::Service("status 503".to_owned()))
         };
-        let after = self.rng.between(1, 20);
-        self.answer(from, after, Event::Probed { ticket, result });
+        let delay = self.rng.between(1, 20);
+        self.answer(caller, delay, Event::Probed { ticket, result });
     }
 
-    fn query_standing(&mut self, from: Caller, instances: &[Instance], ticket: Ticket) {
+    fn query_target_health(&mut self, caller: Caller, instances: &[Instance], ticket: Ticket) {
         let latency = self.call_latency();
-        let balancer = &self.balancers[from.instance.service];
-        let (after, result) = if balancer.throttled > 0 {
+        let balancer = &self.balancers[caller.instance.service];
+        let (delay, result) = if balancer.throttled > 0 {
             (latency, Err(fault(FaultKind::Throttled, "slow down")))
         } else if balancer.slow > 0 && self.rng.one_in(2) {
             (BALANCER_TIMEOUT_MS, Err(fault(FaultKind::Transient, "no answer within 10 s")))
@@ -125,15 +134,17 @@ impl World {
         };
         if matches!(result, Ok(TargetHealth::InService)) {
             self.check_invariants(|invariants, world| {
-                instances.iter().for_each(|instance| invariants.batches.found_in_service(world, *instance));
+                instances
+                    .iter()
+                    .for_each(|instance| invariants.batches.on_reported_in_service(world, *instance));
                 Ok(())
             });
         }
-        self.answer(from, after, Event::StandingRead { ticket, age: Duration::ZERO, result });
+        self.answer(caller, delay, Event::TargetHealthRead { ticket, age: Duration::ZERO, result });
     }
 
-    fn balance(&mut self, from: Caller, instances: &[Instance], ticket: Ticket, join: bool) {
-        let drain = self.reported_drain(from.instance.service);
+    fn join_or_leave(&mut self, caller: Caller, instances: &[Instance], ticket: Ticket, join: bool) {
+        let drain = self.reported_drain(caller.instance.service);
         let event = |result: Result<(), ObservedFault>| {
             if join {
                 Event::Joined { ticket, result }
@@ -142,14 +153,14 @@ impl World {
             }
         };
         let latency = self.call_latency();
-        let balancer = &self.balancers[from.instance.service];
+        let balancer = &self.balancers[caller.instance.service];
         if balancer.throttled > 0 {
-            return self.answer(from, latency, event(Err(fault(FaultKind::Throttled, "slow down"))));
+            return self.answer(caller, latency, event(Err(fault(FaultKind::Throttled, "slow down"))));
         }
         let lost = balancer.answers_lost > 0;
         if balancer.slow > 0 && self.rng.one_in(3) {
             return self.answer(
-                from,
+                caller,
                 BALANCER_TIMEOUT_MS,
                 event(Err(fault(FaultKind::Transient, "no answer"))),
             );
@@ -157,12 +168,12 @@ impl World {
         for &instance in instances {
             self.check_invariants(|invariants, world| invariants.check_balancer_call(world, instance, join));
             if join {
-                let late = self.balancers[instance.service].registers_late;
-                if late == 0 {
+                let delay = self.balancers[instance.service].registration_delay_ms;
+                if delay == 0 {
                     self.register(instance);
                 } else {
-                    let leaves = self.target(instance).leaves;
-                    self.schedule(late, SimEvent::LateRegistration { instance, leaves });
+                    let deregistrations = self.target(instance).deregistrations;
+                    self.schedule(delay, SimEvent::LateRegistration { instance, deregistrations });
                 }
             } else {
                 self.deregister(instance);
@@ -170,45 +181,45 @@ impl World {
         }
         if lost {
             let timeout = fault(FaultKind::Transient, "no answer within 10 s");
-            return self.answer(from, BALANCER_TIMEOUT_MS, event(Err(timeout)));
+            return self.answer(caller, BALANCER_TIMEOUT_MS, event(Err(timeout)));
         }
-        self.answer(from, latency, event(Ok(())));
+        self.answer(caller, latency, event(Ok(())));
     }
 
-    fn stop(&mut self, from: Caller, instances: &[Instance], ticket: Ticket, fence: Fence, grace: u64) {
+    fn stop(&mut self, caller: Caller, instances: &[Instance], ticket: Ticket, fence: Fence, grace: u64) {
         if let Err(stale) = self.check_fence(instances, fence) {
-            return self.answer(from, 1, Event::Stopped { ticket, result: Err(stale) });
+            return self.answer(caller, 1, Event::Stopped { ticket, result: Err(stale) });
         }
         for &instance in instances {
             let keeper = self.keeper_mut(instance);
-            keeper.newest = Some(fence);
-            keeper.keep = false;
-            match &keeper.runs {
+            keeper.newest_fence = Some(fence);
+            keeper.keep_running = false;
+            match &keeper.state {
                 ProcessState::Running(process) => {
                     // Repeated calls are all answered when the process has exited.
                     let first = !process.stopping;
-                    keeper.waiting.push((ticket, from.run));
+                    keeper.waiting.push((ticket, caller.run));
                     if first {
                         self.check_invariants(|invariants, world| invariants.check_stop(world, instance));
                         self.terminate(instance, grace);
                     }
                 }
                 ProcessState::Exited { .. } => {
-                    keeper.runs = ProcessState::Nothing;
+                    keeper.state = ProcessState::Stopped;
                     self.notify_agent(instance);
                 }
-                ProcessState::Nothing => (),
+                ProcessState::Stopped => (),
             }
         }
         if instances.iter().all(|instance| self.keeper(*instance).process().is_none()) {
-            let result = Ok(self.observed(from.instance));
-            self.answer(from, 2, Event::Stopped { ticket, result });
+            let result = Ok(self.observation(caller.instance));
+            self.answer(caller, 2, Event::Stopped { ticket, result });
         }
     }
 
-    /// The newest fence that these keepers have seen, unless `fence` is older.
+    /// Returns the newest fence that these keepers have seen, or an error if `fence` is older than that.
     fn check_fence(&self, instances: &[Instance], fence: Fence) -> Result<Option<Fence>, Denied> {
-        match instances.iter().filter_map(|instance| self.keeper(*instance).newest).max() {
+        match instances.iter().filter_map(|instance| self.keeper(*instance).newest_fence).max() {
             Some(newest) if fence < newest => Err(Denied::Stale { newest }),
             newest => Ok(newest),
         }
@@ -216,24 +227,24 @@ impl World {
 
     fn start(
         &mut self,
-        from: Caller,
+        caller: Caller,
         instances: &[Instance],
         ticket: Ticket,
         fence: Fence,
         release: &Release,
     ) {
-        let verified = self.verify_staged(from.instance.host, from.instance.service, &release.id);
+        let verified = self.verify_staged(caller.instance.host, caller.instance.service, &release.id);
         let result = match verified {
             Err(fault) => Err(Denied::Fault(fault)),
-            Ok(()) => self.start_all(from, instances, fence, release),
+            Ok(()) => self.start_all(caller, instances, fence, release),
         };
-        let after = self.rng.between(1, 30);
-        self.answer(from, after, Event::Started { ticket, result });
+        let delay = self.rng.between(1, 30);
+        self.answer(caller, delay, Event::Started { ticket, result });
     }
 
     fn start_all(
         &mut self,
-        from: Caller,
+        caller: Caller,
         instances: &[Instance],
         fence: Fence,
         release: &Release,
@@ -241,7 +252,7 @@ impl World {
         let newest = self.check_fence(instances, fence)?;
         let running: Vec<_> =
             instances.iter().filter_map(|instance| self.keeper(*instance).process()).collect();
-        // An incomplete start is completed under its own fence.
+        // If an earlier call has started only some of the instances, start the rest under that call's fence.
         let incomplete =
             running.first().filter(|it| running.len() < instances.len() && newest == Some(it.fence));
         let fence = incomplete.map_or(fence, |process| process.fence);
@@ -254,15 +265,15 @@ impl World {
                 result = result.and(self.start_one(instance, fence, release));
             }
         }
-        result.map(|()| self.observed(from.instance))
+        result.map(|()| self.observation(caller.instance))
     }
 
     fn start_one(&mut self, instance: Instance, fence: Fence, release: &Release) -> Result<(), Denied> {
         let keeper = self.keeper_mut(instance);
-        keeper.newest = Some(fence);
-        keeper.keep = false;
+        keeper.newest_fence = Some(fence);
+        keeper.keep_running = false;
         if self.defect(instance, &release.id) == Some(Defect::NoExec) {
-            self.keeper_mut(instance).runs = ProcessState::Nothing;
+            self.keeper_mut(instance).state = ProcessState::Stopped;
             self.notify_agent(instance);
             return Err(Denied::Exec { text: format!("start {}: no such file", release.id) });
         }
@@ -278,90 +289,90 @@ impl World {
 
     fn keep_running(
         &mut self,
-        from: Caller,
+        caller: Caller,
         instances: &[Instance],
         ticket: Ticket,
         fence: Fence,
-        keep: bool,
+        auto_restart: bool,
     ) {
         if let Err(stale) = self.check_fence(instances, fence) {
-            return self.answer(from, 1, Event::Kept { ticket, result: Err(stale) });
+            return self.answer(caller, 1, Event::KeepRunningSet { ticket, result: Err(stale) });
         }
         for &instance in instances {
             let keeper = self.keeper_mut(instance);
-            keeper.newest = Some(fence);
-            if keeper.runs != ProcessState::Nothing {
-                let before = std::mem::replace(&mut keeper.keep, keep);
-                let ended = matches!(keeper.runs, ProcessState::Exited { .. });
-                if keep && ended && !before {
+            keeper.newest_fence = Some(fence);
+            if keeper.state != ProcessState::Stopped {
+                let before = std::mem::replace(&mut keeper.keep_running, auto_restart);
+                let ended = matches!(keeper.state, ProcessState::Exited { .. });
+                if auto_restart && ended && !before {
                     let pid = keeper.pid();
                     self.schedule(1000, SimEvent::Restart { instance, pid });
                 }
             }
         }
-        self.answer(from, 1, Event::Kept { ticket, result: Ok(()) });
+        self.answer(caller, 1, Event::KeepRunningSet { ticket, result: Ok(()) });
     }
 
-    fn migrate(&mut self, from: Caller, ticket: Ticket, fence: Fence, release: &Release, step: TaskStep) {
-        let lacks_backup = self.scenario.backs_up(from.instance.host, from.instance.service)
+    fn migrate(&mut self, caller: Caller, ticket: Ticket, fence: Fence, release: &Release, step: TaskStep) {
+        let lacks_backup = self.scenario.backs_up(caller.instance.host, caller.instance.service)
             && !step.backed_up
             && !step.task.is_backup();
-        let verified = self.verify_staged(from.instance.host, from.instance.service, &release.id);
+        let verified = self.verify_staged(caller.instance.host, caller.instance.service, &release.id);
         let result = match verified {
             Err(fault) => Err(Denied::Fault(fault)),
-            // The lock was granted before the fleet had recorded the hook.
+            // The lock was granted before the fleet knew that this host has a backup hook.
             Ok(()) if lacks_backup => Err(Denied::Fault(ObservedFault {
                 kind: FaultKind::Permanent,
                 text: "no backup was made".into(),
             })),
-            Ok(()) => self.start_migration(from, fence, release, step.task),
+            Ok(()) => self.start_migration(caller, fence, release, step.task),
         };
-        let after = self.rng.between(1, 30);
-        self.answer(from, after, Event::MigrateCalled { ticket, result });
+        let delay = self.rng.between(1, 30);
+        self.answer(caller, delay, Event::MigrateCalled { ticket, result });
     }
 
     fn start_migration(
         &mut self,
-        from: Caller,
+        caller: Caller,
         fence: Fence,
         release: &Release,
         task: Task,
     ) -> Result<Observation, Denied> {
-        let keeper = self.keeper_mut(from.instance);
-        if let Some(newest) = keeper.newest_migration.filter(|newest| fence < *newest) {
+        let keeper = self.keeper_mut(caller.instance);
+        if let Some(newest) = keeper.newest_migration_fence.filter(|newest| fence < *newest) {
             return Err(Denied::Stale { newest });
         }
         if let Some(last) = &keeper.migration {
             if last.fence == fence {
-                return Ok(self.observed(from.instance));
+                return Ok(self.observation(caller.instance));
             }
             if last.end.is_none() {
                 return Err(Denied::Occupied { text: format!("the migration of {} runs", last.release) });
             }
         }
-        keeper.newest_migration = Some(fence);
+        keeper.newest_migration_fence = Some(fence);
         self.check_invariants(|invariants, world| {
-            invariants.check_task_start(world, from.instance, release, fence, task)
+            invariants.check_task_start(world, caller.instance, release, fence, task)
         });
-        self.spawn_migration(from.instance, &release.id, fence, task);
-        self.trigger_fault(from.instance.host, from.instance.service, Work::Migration);
-        Ok(self.observed(from.instance))
+        self.spawn_migration(caller.instance, &release.id, fence, task);
+        self.trigger_fault(caller.instance.host, caller.instance.service, Work::Migration);
+        Ok(self.observation(caller.instance))
     }
 
-    fn stop_migration(&mut self, from: Caller, ticket: Ticket, fence: Fence) {
-        let keeper = self.keeper(from.instance);
-        if let Some(newest) = keeper.newest_migration.filter(|newest| fence < *newest) {
+    fn stop_migration(&mut self, caller: Caller, ticket: Ticket, fence: Fence) {
+        let keeper = self.keeper(caller.instance);
+        if let Some(newest) = keeper.newest_migration_fence.filter(|newest| fence < *newest) {
             return self.answer(
-                from,
+                caller,
                 1,
                 Event::MigrationStopped { ticket, result: Err(Denied::Stale { newest }) },
             );
         }
-        if keeper.migrates() {
-            self.end_migration(from.instance, model::host::Exit::Signal(15), false);
+        if keeper.is_migrating() {
+            self.end_migration(caller.instance, model::host::Exit::Signal(15), false);
         }
-        let result = Ok(self.observed(from.instance));
-        self.answer(from, 3, Event::MigrationStopped { ticket, result });
+        let result = Ok(self.observation(caller.instance));
+        self.answer(caller, 3, Event::MigrationStopped { ticket, result });
     }
 }
 

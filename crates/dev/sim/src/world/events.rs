@@ -47,7 +47,7 @@ pub(crate) enum SimEvent {
         from: HostIndex,
     },
     /// The reply reaches the proposer.
-    Answered {
+    ReplyArrives {
         proposal: usize,
         run: u64,
     },
@@ -70,7 +70,7 @@ pub(crate) enum SimEvent {
     Plan {
         term: u64,
     },
-    /// A leader proposes its next planned act.
+    /// A leader proposes its next planned mutation.
     Propose {
         term: u64,
     },
@@ -89,7 +89,7 @@ pub(crate) enum SimEvent {
         instance: Instance,
         pid: u32,
     },
-    /// A keeper starts it again.
+    /// A keeper restarts a process that has exited.
     Restart {
         instance: Instance,
         pid: u32,
@@ -105,11 +105,11 @@ pub(crate) enum SimEvent {
         run: u64,
     },
     /// The balancer checks a target's health.
-    Check {
+    HealthCheck {
         instance: Instance,
     },
     /// An agent is started.
-    Start {
+    StartAgent {
         host: HostIndex,
     },
     RestartAgent {
@@ -125,7 +125,7 @@ pub(crate) enum SimEvent {
         run: u64,
     },
     /// The cloud reports a host as terminated.
-    Evidence {
+    TerminationReported {
         host: HostIndex,
     },
     /// Checks that a host serves again after a reboot.
@@ -141,7 +141,7 @@ pub(crate) enum SimEvent {
     /// A target is registered late.
     LateRegistration {
         instance: Instance,
-        leaves: u64,
+        deregistrations: u64,
     },
     /// The operator acts on holds.
     OperatorRound,
@@ -155,7 +155,7 @@ pub(crate) struct Proposal {
     pub(crate) run: u64,
     pub(crate) origin: Origin,
     /// When it was first sent, by the host's clock.
-    pub(crate) began: model::Timestamp,
+    pub(crate) sent_at: model::Timestamp,
     pub(crate) reply: Option<Reply>,
     /// The revision at which it was committed.
     pub(crate) revision: model::Revision,
@@ -168,6 +168,6 @@ pub(crate) enum Origin {
     Machine { service: ServiceIndex, id: ReportId },
     Enrolment,
     Job,
-    Person { push: Option<usize> },
+    Client { push: Option<usize> },
     Detached,
 }

@@ -1,15 +1,15 @@
 //! Connects the leaders and the log to `gates`. Without `--gates`, nothing here has an effect.
 
 use model::{
-    fleet::{Act, Fleet, Operator, Request, RolloutPhase},
-    planner::{GateWait, Plan, Why},
+    fleet::{Fleet, Mutation, Operator, Request, RolloutPhase},
+    planner::{GateWait, HoldReason, Plan},
 };
 
 use super::World;
 use crate::{
     HostIndex, SimTime,
-    gates::{Action, Moment, Planning, operator},
-    invariants::Applied,
+    gates::{Action, PlanTime, Planning, operator},
+    invariants::AppliedEntry,
 };
 
 impl World {
@@ -28,17 +28,18 @@ impl World {
             .map(str::to_owned)
     }
 
-    pub(super) fn act_on_gates(&mut self, action: Action, seed: u64) {
+    pub(super) fn apply_gate_action(&mut self, action: Action, seed: u64) {
         let holds = self.leaders.last().map(|leader| leader.holds.as_slice()).unwrap_or_default();
-        for act in action.acts(seed, &self.fleet, holds) {
-            self.send_as_client(act, None);
+        for mutation in action.mutations(seed, &self.fleet, holds) {
+            self.send_as_client(mutation, None);
         }
     }
 
     /// Opens gates when the faults are over.
     pub(super) fn resolve_gate_holds(&mut self) {
-        self.act_on_gates(Action::FollowHolds, 0);
-        // A migration's obstacles show only while its window is open, and the operator's rounds can miss each opening.
+        self.apply_gate_action(Action::FollowHolds, 0);
+        // Override closed windows that block a migration. Its other holds show only while the window is open, and the
+        // operator's rounds could miss every opening.
         for service in 0..self.services.len() {
             let active = self
                 .service_record(service)
@@ -46,11 +47,11 @@ impl World {
                 .filter(|it| it.phase == RolloutPhase::Migrating);
             let Some(rollout) = active.map(|it| it.id) else { continue };
             let closed = self.holds(service).find_map(|hold| match &hold.why {
-                Why::Gate { wait: GateWait::Closed { gate, .. } } => Some(gate.clone()),
+                HoldReason::Gate { wait: GateWait::Closed { gate, .. } } => Some(gate.clone()),
                 _ => None,
             });
             if let Some(gate) = closed {
-                self.ask(service, Request::OpenGate { rollout, gate });
+                self.send_request(service, Request::OpenGate { rollout, gate });
             }
         }
     }
@@ -60,37 +61,37 @@ impl World {
         let sources = &mut self.gates.as_mut()?.sources;
         let leader = &mut self.leaders[index];
         sources.faults_ended = self.settling;
-        leader.moment = Moment { term: leader.term, at: self.at, revision: fleet.revision };
-        sources.poll(fleet, &mut leader.sightings, self.hosts[leader.host].clock, leader.moment)
+        leader.plan_time = PlanTime { term: leader.term, at: self.at, revision: fleet.revision };
+        sources.poll(fleet, &mut leader.sightings, self.hosts[leader.host].clock, leader.plan_time)
     }
 
     pub(super) fn check_gated_plan(&mut self, index: usize, plan: &Plan) {
         let leader = &self.leaders[index];
-        let Some(gates) = self.gates.as_mut().filter(|_| leader.leads()) else { return };
+        let Some(gates) = self.gates.as_mut().filter(|_| leader.is_leader()) else { return };
         let planning = Planning {
-            moment: leader.moment,
+            moment: leader.plan_time,
             clock: self.hosts[leader.host].clock,
             sightings: &leader.sightings,
         };
-        if let Err((promise, text)) = gates.planned(&self.fleet, &planning, plan) {
-            self.break_promise(promise, text);
+        if let Err((promise, text)) = gates.check_plan(&self.fleet, &planning, plan) {
+            self.record_violation(promise, text);
         }
     }
 
-    pub(super) fn check_gated_entry(&mut self, applied: &Applied<'_>) {
+    pub(super) fn check_gated_entry(&mut self, applied: &AppliedEntry<'_>) {
         let Some(gates) = &mut self.gates else { return };
-        if let Act::Report { host, service, .. } = applied.act
+        if let Mutation::Report { host, service, .. } = applied.mutation
             && let Some(node) = self.hosts.iter().find(|node| node.name == *host)
             && let Some(number) = self.services.iter().position(|name| name == service)
             && let Some(release) = &node.disks[number].ledger.serving
         {
             gates.served.insert((service.clone(), host.clone(), release.id.clone()));
         }
-        let planned = self.planned.remove(&(applied.command.proposer.clone(), applied.command.sequence));
+        let planned = self.plan_times.remove(&(applied.command.proposer.clone(), applied.command.sequence));
         let moment =
-            planned.unwrap_or(Moment { term: self.terms, at: self.at, revision: applied.before.revision });
+            planned.unwrap_or(PlanTime { term: self.terms, at: self.at, revision: applied.before.revision });
         if let Err((promise, text)) = gates.on_entry(applied, moment, self.at) {
-            self.break_promise(promise, text);
+            self.record_violation(promise, text);
         }
     }
 }

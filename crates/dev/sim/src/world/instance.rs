@@ -28,11 +28,11 @@ impl Instance {
         Self { host, service, side: Side::A, index: 0 }
     }
 
-    pub(crate) fn both(host: HostIndex, service: ServiceIndex) -> [Self; 2] {
+    pub(crate) fn both_sides(host: HostIndex, service: ServiceIndex) -> [Self; 2] {
         [Side::A, Side::B].map(|side| Self { host, service, side, index: 0 })
     }
 
-    pub(crate) fn other(self) -> Self {
+    pub(crate) fn other_side(self) -> Self {
         Self { side: self.side.other(), index: 0, ..self }
     }
 
@@ -69,7 +69,7 @@ impl World {
         &self.hosts[instance.host].disks[instance.service].ledger
     }
 
-    /// The first instance of the ledger's front side.
+    /// The first instance of the side that serves, according to the ledger.
     pub(crate) fn front(&self, host: HostIndex, service: ServiceIndex) -> Instance {
         Instance { host, service, side: self.hosts[host].disks[service].ledger.front(), index: 0 }
     }
@@ -88,29 +88,30 @@ impl World {
         if instances.len() > 1 {
             return *self.rng.pick(&instances);
         }
-        if self.ledger(front).other().is_some() && self.rng.one_in(2) { front.other() } else { front }
+        if self.ledger(front).other().is_some() && self.rng.one_in(2) { front.other_side() } else { front }
     }
 
     /// All instances on a host.
     pub(super) fn host_instances(&self, host: HostIndex) -> impl Iterator<Item = Instance> + use<> {
-        let sides = (0..self.services.len()).flat_map(|service| Instance::both(host, service));
+        let sides = (0..self.services.len()).flat_map(|service| Instance::both_sides(host, service));
         sides.flat_map(|side| self.instances(side)).collect::<Vec<_>>().into_iter()
     }
 
     /// Every process of a service, on any host.
     pub(crate) fn processes(&self, service: ServiceIndex) -> impl Iterator<Item = (Instance, &ReleaseId)> {
-        let sides = (0..self.hosts.len()).flat_map(move |host| Instance::both(host, service));
+        let sides = (0..self.hosts.len()).flat_map(move |host| Instance::both_sides(host, service));
         sides
             .flat_map(|side| self.instances(side))
             .filter_map(|instance| Some((instance, &self.keeper(instance).process()?.release)))
     }
 
     /// The merged observation of the keepers of both sides.
-    pub(super) fn observed(&self, instance: Instance) -> Observation {
-        let [first, second] = Instance::both(instance.host, instance.service).map(|side| {
-            let all: Vec<_> = self.instances(side).map(|one| self.keeper(one).observed()).collect();
+    pub(super) fn observation(&self, instance: Instance) -> Observation {
+        let [first, second] = Instance::both_sides(instance.host, instance.service).map(|side| {
+            let all: Vec<_> =
+                self.instances(side).map(|sibling| self.keeper(sibling).observation()).collect();
             merge_observations(&all, all.len())
         });
-        first.with(second)
+        first.with_side_b(second)
     }
 }

@@ -20,7 +20,7 @@ const SHUTDOWN_MS: u64 = 50;
 /// A service's process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ProcessState {
-    Nothing,
+    Stopped,
     Running(Process),
     Exited { release: ReleaseId, fence: Fence, exit: Exit, restarts: u32 },
 }
@@ -49,20 +49,20 @@ pub(crate) struct MigrationRun {
     pub(crate) task: Task,
     /// Its exit code, unless it is stopped.
     code: i32,
-    /// The keeper that replaced a dead one has started this backup or contract, and so sees its end.
-    is_own: bool,
+    /// A replacement keeper has started this backup or contract itself, and so sees its exit status.
+    is_exit_known: bool,
     pub(crate) end: Option<Exit>,
 }
 
 /// A keeper's state.
 #[derive(Debug, Clone)]
 pub(crate) struct Keeper {
-    pub(crate) runs: ProcessState,
-    pub(crate) keep: bool,
-    pub(crate) newest: Option<Fence>,
+    pub(crate) state: ProcessState,
+    pub(crate) keep_running: bool,
+    pub(crate) newest_fence: Option<Fence>,
     pub(crate) migration: Option<MigrationRun>,
-    pub(crate) newest_migration: Option<Fence>,
-    pub(crate) change: u64,
+    pub(crate) newest_migration_fence: Option<Fence>,
+    pub(crate) change_count: u64,
     /// An earlier keeper started the process, so its exit status is unknown.
     pub(crate) adopted: bool,
     /// The stop calls that wait for the process to exit, each with its agent's run.
@@ -74,12 +74,12 @@ pub(crate) struct Keeper {
 impl Default for Keeper {
     fn default() -> Self {
         Self {
-            runs: ProcessState::Nothing,
-            keep: false,
-            newest: None,
+            state: ProcessState::Stopped,
+            keep_running: false,
+            newest_fence: None,
             migration: None,
-            newest_migration: None,
-            change: 0,
+            newest_migration_fence: None,
+            change_count: 0,
             adopted: false,
             waiting: Vec::new(),
             pid: 100,
@@ -90,20 +90,25 @@ impl Default for Keeper {
 
 impl Keeper {
     /// A replacement without a record. It keeps the counters, so that its processes get new ids.
-    pub(super) fn blank(&self) -> Self {
-        Self { pid: self.pid, change: self.change, migrations: self.migrations, ..Self::default() }
-    }
-
-    pub(crate) fn process(&self) -> Option<&Process> {
-        match &self.runs {
-            ProcessState::Running(process) => Some(process),
-            ProcessState::Nothing | ProcessState::Exited { .. } => None,
+    pub(super) fn without_record(&self) -> Self {
+        Self {
+            pid: self.pid,
+            change_count: self.change_count,
+            migrations: self.migrations,
+            ..Self::default()
         }
     }
 
-    pub(crate) fn observed(&self) -> Observation {
-        let process = match &self.runs {
-            ProcessState::Nothing => model::host::Process::Stopped,
+    pub(crate) fn process(&self) -> Option<&Process> {
+        match &self.state {
+            ProcessState::Running(process) => Some(process),
+            ProcessState::Stopped | ProcessState::Exited { .. } => None,
+        }
+    }
+
+    pub(crate) fn observation(&self) -> Observation {
+        let process = match &self.state {
+            ProcessState::Stopped => model::host::Process::Stopped,
             ProcessState::Running(process) => model::host::Process::Running {
                 release: process.release.clone(),
                 fence: process.fence,
@@ -111,7 +116,7 @@ impl Keeper {
                 restarts: process.restarts,
                 ready: true,
                 status: None,
-                unheard: false,
+                readiness_unknown: false,
             },
             ProcessState::Exited { release, fence, exit, restarts } => model::host::Process::Exited {
                 release: release.clone(),
@@ -122,17 +127,17 @@ impl Keeper {
             },
         };
         let migration = self.migration.as_ref().map(|run| {
-            let seen = match run.end {
+            let state = match run.end {
                 None => model::host::MigrationRun::Running { fence: run.fence, pid: self.pid },
                 Some(exit) => model::host::MigrationRun::Ended { fence: run.fence, exit },
             };
-            (run.release.clone(), seen)
+            (run.release.clone(), state)
         });
         Observation {
-            change: self.change,
+            change_count: self.change_count,
             process,
             migration,
-            fence: self.newest,
+            fence: self.newest_fence,
             instances: Vec::new(),
             beside: None,
         }
@@ -143,7 +148,7 @@ impl Keeper {
         self.pid
     }
 
-    pub(crate) fn migrates(&self) -> bool {
+    pub(crate) fn is_migrating(&self) -> bool {
         self.migration.as_ref().is_some_and(|run| run.end.is_none())
     }
 }
@@ -165,8 +170,8 @@ impl World {
     /// Whether requests that come to this host are answered.
     pub(crate) fn serves(&self, instance: Instance) -> bool {
         let node = &self.hosts[instance.host];
-        node.power
-            && node.stopped == 0
+        node.has_power
+            && node.host_stalls == 0
             && self.keeper(instance).process().is_some_and(|process| process.healthy && !process.stopping)
     }
 
@@ -195,7 +200,7 @@ impl World {
         keeper.pid += 1;
         let pid = keeper.pid;
         keeper.adopted = false;
-        keeper.runs = ProcessState::Running(Process {
+        keeper.state = ProcessState::Running(Process {
             release: release.clone(),
             fence,
             pid,
@@ -206,23 +211,26 @@ impl World {
             stopping: false,
         });
         self.trace(|| format!("{instance}: {release} runs, pid {pid}"));
-        let healthy = release_spec.healthy_after.ms() + 1;
-        let locked = self.scenario.service(instance.service).singleton
-            && self.keeper(instance.other()).process().is_some();
-        let exits_at_once = self.has_wrong_variable(instance, release, fence) || locked;
+        let healthy_after = release_spec.healthy_after.ms() + 1;
+        let has_conflict = self.scenario.service(instance.service).singleton
+            && self.keeper(instance.other_side()).process().is_some();
+        let exits_at_once = self.has_wrong_variable(instance, release, fence) || has_conflict;
         match exits_at_once.then_some(Defect::Exits).or(self.defect(instance, release)) {
             Some(Defect::Exits) => self.schedule(20, SimEvent::Exit { instance, pid }),
-            Some(Defect::ExitsLater(after)) => {
-                self.schedule(healthy, SimEvent::Health { instance, pid, healthy: true });
-                self.schedule(healthy + after.ms(), SimEvent::Exit { instance, pid });
+            Some(Defect::ExitsLater(delay)) => {
+                self.schedule(healthy_after, SimEvent::Health { instance, pid, healthy: true });
+                self.schedule(healthy_after + delay.ms(), SimEvent::Exit { instance, pid });
             }
             Some(Defect::NeverHealthy) => (),
-            Some(Defect::TurnsUnhealthy(after)) => {
-                self.schedule(healthy, SimEvent::Health { instance, pid, healthy: true });
-                self.schedule(healthy + after.ms() + 1, SimEvent::Health { instance, pid, healthy: false });
+            Some(Defect::TurnsUnhealthy(delay)) => {
+                self.schedule(healthy_after, SimEvent::Health { instance, pid, healthy: true });
+                self.schedule(
+                    healthy_after + delay.ms() + 1,
+                    SimEvent::Health { instance, pid, healthy: false },
+                );
             }
             Some(Defect::FailsBalancerCheck | Defect::NoExec) | None => {
-                self.schedule(healthy, SimEvent::Health { instance, pid, healthy: true });
+                self.schedule(healthy_after, SimEvent::Health { instance, pid, healthy: true });
             }
         }
         self.notify_agent(instance);
@@ -230,7 +238,7 @@ impl World {
 
     pub(super) fn set_health(&mut self, instance: Instance, pid: u32, healthy: bool) {
         let at = self.at;
-        let ProcessState::Running(process) = &mut self.keeper_mut(instance).runs else { return };
+        let ProcessState::Running(process) = &mut self.keeper_mut(instance).state else { return };
         if process.pid != pid {
             return;
         }
@@ -251,7 +259,7 @@ impl World {
 
     pub(super) fn exit_unexpectedly(&mut self, instance: Instance, pid: u32, exit: Exit) {
         let keeper = self.keeper_mut(instance);
-        let ProcessState::Running(process) = &keeper.runs else { return };
+        let ProcessState::Running(process) = &keeper.state else { return };
         if process.pid != pid || process.stopping {
             return;
         }
@@ -259,13 +267,13 @@ impl World {
         let process = process.clone();
         self.record_service_failure(instance);
         let keeper = self.keeper_mut(instance);
-        keeper.runs = ProcessState::Exited {
+        keeper.state = ProcessState::Exited {
             release: process.release,
             fence: process.fence,
             exit,
             restarts: process.restarts,
         };
-        if keeper.keep {
+        if keeper.keep_running {
             self.schedule(RESTART_DELAY_MS, SimEvent::Restart { instance, pid });
         }
         self.trace(|| format!("{instance}: pid {pid} exits unexpectedly"));
@@ -275,42 +283,42 @@ impl World {
 
     pub(super) fn restart(&mut self, instance: Instance, pid: u32) {
         let keeper = self.keeper(instance);
-        let ProcessState::Exited { release, fence, restarts, .. } = keeper.runs.clone() else { return };
-        if keeper.keep && keeper.pid == pid && self.hosts[instance.host].power {
+        let ProcessState::Exited { release, fence, restarts, .. } = keeper.state.clone() else { return };
+        if keeper.keep_running && keeper.pid == pid && self.hosts[instance.host].has_power {
             self.spawn(instance, &release, fence, restarts + 1);
         }
     }
 
     /// Sends SIGTERM to the process.
     pub(super) fn terminate(&mut self, instance: Instance, grace: u64) {
-        let ProcessState::Running(process) = &mut self.keeper_mut(instance).runs else { return };
+        let ProcessState::Running(process) = &mut self.keeper_mut(instance).state else { return };
         process.stopping = true;
         let pid = process.pid;
         let release = process.release.clone();
         self.check_traffic(instance);
-        let after = if self.release_spec(instance.service, &release).ignores_sigterm {
+        let delay = if self.release_spec(instance.service, &release).ignores_sigterm {
             grace + 1
         } else {
             SHUTDOWN_MS.min(grace + 1)
         };
         self.trace(|| format!("{instance}: pid {pid} gets SIGTERM"));
-        self.schedule(after, SimEvent::Stopped { instance, pid });
+        self.schedule(delay, SimEvent::Stopped { instance, pid });
     }
 
     pub(super) fn on_stopped(&mut self, instance: Instance, pid: u32) {
         let keeper = self.keeper_mut(instance);
         if keeper.process().is_some_and(|process| process.pid == pid) {
-            keeper.runs = ProcessState::Nothing;
+            keeper.state = ProcessState::Stopped;
             self.notify_agent(instance);
         }
         let keeper = self.keeper_mut(instance);
         let waiting = std::mem::take(&mut keeper.waiting);
-        let observed = self.observed(instance);
+        let observation = self.observation(instance);
         for (ticket, run) in waiting {
-            if self.instances(instance).any(|one| self.keeper(one).waiting.contains(&(ticket, run))) {
+            if self.instances(instance).any(|sibling| self.keeper(sibling).waiting.contains(&(ticket, run))) {
                 continue;
             }
-            let event = Box::new(Event::Stopped { ticket, result: Ok(observed.clone()) });
+            let event = Box::new(Event::Stopped { ticket, result: Ok(observation.clone()) });
             self.schedule(
                 2,
                 SimEvent::ToMachine { host: instance.host, service: instance.service, run, event },
@@ -327,26 +335,33 @@ impl World {
         task: Task,
     ) {
         self.on_program_start(instance, release, task);
-        let (takes, code) = self.draw_task_result(task, instance, release);
+        let (duration, code) = self.draw_task_result(task, instance, release);
         let keeper = self.keeper_mut(instance);
         keeper.migrations += 1;
         let number = keeper.migrations;
-        let is_own = keeper.adopted && task != Task::Migrate;
-        keeper.migration =
-            Some(MigrationRun { release: release.clone(), fence, number, task, code, is_own, end: None });
+        let is_exit_known = keeper.adopted && task != Task::Migrate;
+        keeper.migration = Some(MigrationRun {
+            release: release.clone(),
+            fence,
+            number,
+            task,
+            code,
+            is_exit_known,
+            end: None,
+        });
         self.trace(|| format!("{instance}: {task} of {release} runs"));
-        self.schedule(takes.ms() + 1, SimEvent::MigrationEnds { instance, run: number });
+        self.schedule(duration.ms() + 1, SimEvent::MigrationEnds { instance, run: number });
         self.notify_agent(instance);
     }
 
     pub(super) fn on_migration_exit(&mut self, instance: Instance, run: u64) {
         let keeper = self.keeper(instance);
         let Some(migration) = keeper.migration.clone() else { return };
-        if migration.number != run || migration.end.is_some() || !self.hosts[instance.host].power {
+        if migration.number != run || migration.end.is_some() || !self.hosts[instance.host].has_power {
             return;
         }
         let code = migration.code;
-        let exit = if keeper.adopted && !migration.is_own { Exit::Unknown } else { Exit::Code(code) };
+        let exit = if keeper.adopted && !migration.is_exit_known { Exit::Unknown } else { Exit::Code(code) };
         self.end_migration(instance, exit, code == 0);
     }
 
@@ -360,37 +375,41 @@ impl World {
         let task = migration.task;
         let fence = migration.fence;
         if succeeded && self.scenario.has_advice {
-            self.storage.succeed(&self.release_spec(instance.service, &release).release(), task, fence);
+            self.storage.record_success(
+                &self.release_spec(instance.service, &release).release(),
+                task,
+                fence,
+            );
         }
         self.trace(|| format!("{instance}: {task} of {release} ends: {exit:?}"));
         self.check_invariants(|invariants, world| {
             if succeeded {
-                invariants.task_succeeded(world, instance, &release, task);
+                invariants.on_task_success(world, instance, &release, task);
             }
             Ok(())
         });
         self.notify_agent(instance);
     }
 
-    /// Replaces a keeper, losing its record and processes. This is skipped between the start of a migration and the
-    /// agent's note of it, because no evidence of the start would remain.
+    /// Replaces a keeper, losing its record and processes. This is skipped if a migration has started but the agent's
+    /// ledger does not say so yet, because no evidence of the start would remain.
     pub(super) fn lose_record(&mut self, instance: Instance) {
         let note = self.hosts[instance.host].disks[instance.service].ledger.migration.as_ref();
         if note.is_some_and(|note| note.state == MigrationProgress::Called) {
             return;
         }
-        self.hosts[instance.host].disturbed = self.at;
+        self.hosts[instance.host].disturbed_at = self.at;
         let boot = self.hosts[instance.host].boots;
         self.schedule(RECOVERY_LIMIT_MS, SimEvent::CheckServing { host: instance.host, boot });
         self.end_migration(instance, Exit::Unknown, false);
         self.record_service_failure(instance);
         let keeper = self.keeper_mut(instance);
         let waiting = std::mem::take(&mut keeper.waiting);
-        *keeper = keeper.blank();
+        *keeper = keeper.without_record();
         for (ticket, run) in waiting {
-            let gone =
+            let fault =
                 ObservedFault { kind: FaultKind::Transient, text: "ask the keeper: it is gone".to_owned() };
-            let event = Box::new(Event::Stopped { ticket, result: Err(Denied::Fault(gone)) });
+            let event = Box::new(Event::Stopped { ticket, result: Err(Denied::Fault(fault)) });
             self.schedule(
                 1,
                 SimEvent::ToMachine { host: instance.host, service: instance.service, run, event },
@@ -404,13 +423,13 @@ impl World {
     pub(super) fn notify_agent(&mut self, instance: Instance) {
         self.check_traffic(instance);
         let keeper = self.keeper_mut(instance);
-        keeper.change += 1;
-        let event = Box::new(Event::ProcessChanged(self.observed(instance)));
-        let run = self.hosts[instance.host].runs;
+        keeper.change_count += 1;
+        let event = Box::new(Event::ProcessChanged(self.observation(instance)));
+        let run = self.hosts[instance.host].run_count;
         if self.hosts[instance.host].agent.is_some() {
-            let after = self.rng.between(1, 5);
+            let delay = self.rng.between(1, 5);
             self.schedule(
-                after,
+                delay,
                 SimEvent::ToMachine { host: instance.host, service: instance.service, run, event },
             );
         }

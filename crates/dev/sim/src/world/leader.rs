@@ -9,19 +9,19 @@ use std::{
 
 use model::{
     Revision, ServiceName, Timestamp,
-    fleet::{Act, Command, Fleet, Reply},
+    fleet::{Command, Fleet, Mutation, Reply},
     planner::{self, Sightings},
 };
 
 use super::{
     Origin, Proposal, SimEvent, World,
-    trace::{describe_act, describe_reply},
+    trace::{describe_mutation, describe_reply},
 };
 use crate::{
     HostIndex, SimTime,
     coverage::{ELECTED, Group, hold_label},
-    gates::Moment,
-    invariants::Applied,
+    gates::PlanTime,
+    invariants::AppliedEntry,
 };
 
 /// The time without a report after which a host counts as silent.
@@ -35,21 +35,22 @@ const RETRY_DELAY_MS: u64 = 200;
 /// The delay before a fully refused plan is retried, in milliseconds.
 const REFUSED_RETRY_MS: u64 = 1_000;
 
-/// An agent that considers itself the leader. Only the latest one is.
+/// An agent that considers itself the leader. Only the most recently elected agent really leads.
 pub(crate) struct Leader {
     pub(crate) host: HostIndex,
     pub(crate) term: u64,
     pub(crate) sightings: Sightings,
     /// Its last view of the fleet, once it is deposed.
-    pub(super) frozen: Option<Arc<Fleet>>,
-    todo: VecDeque<Act>,
-    planned: bool,
-    /// It delays a refused plan. Partners plan from one state, so the plan of one can invalidate that of another.
+    pub(super) deposed_view: Option<Arc<Fleet>>,
+    pending: VecDeque<Mutation>,
+    is_plan_scheduled: bool,
+    /// The leader waits before it retries a refused plan. Services that share a database are planned from the same
+    /// state, so one service's plan can invalidate another's.
     is_backing_off: bool,
     wake: Option<SimTime>,
     sequence: u64,
     /// With gates: when it planned last.
-    pub(super) moment: Moment,
+    pub(super) plan_time: PlanTime,
     successors: planner::Successors,
     refused: BTreeMap<ServiceName, (Revision, SimTime)>,
     /// The holds of its last plan.
@@ -58,25 +59,25 @@ pub(crate) struct Leader {
 
 impl Leader {
     /// Whether it still leads.
-    pub(crate) fn leads(&self) -> bool {
-        self.frozen.is_none()
+    pub(crate) fn is_leader(&self) -> bool {
+        self.deposed_view.is_none()
     }
 
-    /// The acts that it has yet to propose.
-    pub(crate) fn todo(&self) -> impl Iterator<Item = &Act> {
-        self.todo.iter()
+    /// The mutations that it has yet to propose.
+    pub(crate) fn pending(&self) -> impl Iterator<Item = &Mutation> {
+        self.pending.iter()
     }
 
-    /// It has something to propose.
+    /// Whether the leader has something left to propose.
     pub(crate) fn is_busy(&self) -> bool {
-        !self.todo.is_empty() || self.is_backing_off
+        !self.pending.is_empty() || self.is_backing_off
     }
 }
 
 impl World {
     /// The host that leads.
     pub(crate) fn leader(&self) -> Option<HostIndex> {
-        self.leaders.last().filter(|leader| leader.frozen.is_none()).map(|leader| leader.host)
+        self.leaders.last().filter(|leader| leader.deposed_view.is_none()).map(|leader| leader.host)
     }
 
     /// The leader, if entries can be committed now.
@@ -90,37 +91,45 @@ impl World {
         let revision = model::Revision(before.revision.0 + 1);
         let reply = Arc::make_mut(&mut self.fleet).apply(revision, command);
         self.committed.push(command.clone());
-        self.trace(|| format!("#{revision} {} -> {}", describe_act(&command.act), describe_reply(&reply)));
+        self.trace(|| {
+            format!("#{revision} {} -> {}", describe_mutation(&command.mutation), describe_reply(&reply))
+        });
         let after = self.fleet.clone();
-        self.coverage.entry(&before, &after, &command.act, &reply);
-        let applied = Applied { before: &before, after: &after, command, act: &command.act, reply: &reply };
+        self.coverage.record_entry(&before, &after, &command.mutation, &reply);
+        let applied = AppliedEntry {
+            before: &before,
+            after: &after,
+            command,
+            mutation: &command.mutation,
+            reply: &reply,
+        };
         self.record_secrets(&applied);
         self.record_job_entry(&applied);
         self.check_invariants(|invariants, world| invariants.on_entry(world, &applied));
         self.check_gated_entry(&applied);
-        self.storage.name_backup(&before, &after);
+        self.storage.assign_backup_id(&before, &after);
         let events = after.events.iter().rev().take_while(|event| event.revision == revision);
         let endings =
             events.filter(|event| matches!(event.kind, model::fleet::EventKind::RolloutEnded { .. }));
         self.rollouts += endings.count() as u64;
-        self.snapshot();
+        self.check_snapshot();
         self.broadcast_commit();
         reply
     }
 
     /// Periodically checks that the state survives a round trip through a snapshot.
-    fn snapshot(&mut self) {
+    fn check_snapshot(&mut self) {
         self.since_snapshot += 1;
         if self.since_snapshot < self.scenario.noise.snapshot {
             return;
         }
         self.since_snapshot = 0;
         let text = serde_json::to_string(&*self.fleet);
-        let read = text.and_then(|text| serde_json::from_str::<Fleet>(&text));
-        match read {
-            Ok(read) if read == *self.fleet => self.fleet = Arc::new(read),
-            Ok(_) => self.break_promise("P11", "a snapshot differs from the original state".into()),
-            Err(error) => self.break_promise("P11", format!("a snapshot cannot be read: {error}")),
+        let restored = text.and_then(|text| serde_json::from_str::<Fleet>(&text));
+        match restored {
+            Ok(restored) if restored == *self.fleet => self.fleet = Arc::new(restored),
+            Ok(_) => self.record_violation("P11", "a snapshot differs from the original state".into()),
+            Err(error) => self.record_violation("P11", format!("a snapshot cannot be read: {error}")),
         }
     }
 
@@ -134,19 +143,19 @@ impl World {
             return;
         }
         let host = *self.rng.pick(&candidates);
-        let unaware = self.rng.below(3000);
-        self.lead(host, unaware);
+        let notice_delay = self.rng.below(3000);
+        self.make_leader(host, notice_delay);
     }
 
-    /// Makes this host the leader. The previous leader notices after `unaware` milliseconds.
-    pub(super) fn lead(&mut self, host: HostIndex, unaware: u64) {
-        if let Some(old) = self.leaders.last_mut().filter(|old| old.frozen.is_none()) {
-            old.frozen = Some(self.fleet.clone());
+    /// Makes this host the leader. The previous leader notices after `notice_delay` milliseconds.
+    pub(super) fn make_leader(&mut self, host: HostIndex, notice_delay: u64) {
+        if let Some(old) = self.leaders.last_mut().filter(|old| old.deposed_view.is_none()) {
+            old.deposed_view = Some(self.fleet.clone());
             let term = old.term;
             if old.host == host {
                 self.leaders.pop();
             } else {
-                self.schedule(unaware, SimEvent::Deposed { term });
+                self.schedule(notice_delay, SimEvent::Deposed { term });
             }
         }
         self.terms += 1;
@@ -158,13 +167,13 @@ impl World {
             host,
             term: self.terms,
             sightings: Sightings::new(SILENT_AFTER, now),
-            frozen: None,
-            todo: VecDeque::new(),
-            planned: false,
+            deposed_view: None,
+            pending: VecDeque::new(),
+            is_plan_scheduled: false,
             is_backing_off: false,
             wake: None,
             sequence: 0,
-            moment: Moment::default(),
+            plan_time: PlanTime::default(),
             refused: BTreeMap::new(),
             holds: Vec::new(),
         });
@@ -181,14 +190,16 @@ impl World {
         for host in 0..self.hosts.len() {
             if !self.hosts[host].is_delivery_pending && self.hosts[host].agent.is_some() {
                 self.hosts[host].is_delivery_pending = true;
-                let after = self.message_latency() + self.hosts[host].lag_ms;
-                self.schedule(after, SimEvent::DeliverState { host });
+                let delay = self.message_latency() + self.hosts[host].lag_ms;
+                self.schedule(delay, SimEvent::DeliverState { host });
             }
         }
-        if let Some(leader) =
-            self.leaders.last_mut().filter(|leader| leader.frozen.is_none() && !leader.planned)
+        if let Some(leader) = self
+            .leaders
+            .last_mut()
+            .filter(|leader| leader.deposed_view.is_none() && !leader.is_plan_scheduled)
         {
-            leader.planned = true;
+            leader.is_plan_scheduled = true;
             let term = leader.term;
             self.schedule(1, SimEvent::Plan { term });
         }
@@ -199,15 +210,15 @@ impl World {
         let name = self.hosts[host].name.clone();
         let clock = |world: &Self, leader: HostIndex| world.hosts[leader].clock.read(at);
         let Some(leader) = self.leader() else { return };
-        self.hosts[host].heard = Some(at);
-        self.hear_clock(host);
+        self.hosts[host].last_seen = Some(at);
+        self.record_clock(host);
         let now = clock(self, leader);
         let Some(leader) = self.leaders.last_mut() else { return };
-        let quiet =
-            !leader.sightings.heard(&name) || leader.sightings.quiet_for(&name, now) > Duration::from_secs(2);
-        leader.sightings.hear(&name, now);
-        if quiet && !leader.planned {
-            leader.planned = true;
+        let was_silent = !leader.sightings.has_reported(&name)
+            || leader.sightings.since_last_report(&name, now) > Duration::from_secs(2);
+        leader.sightings.record_report(&name, now);
+        if was_silent && !leader.is_plan_scheduled {
+            leader.is_plan_scheduled = true;
             let term = leader.term;
             self.schedule(1, SimEvent::Plan { term });
         }
@@ -217,17 +228,17 @@ impl World {
         let Some(index) = self.leaders.iter().position(|leader| leader.term == term) else { return };
         let host = self.leaders[index].host;
         if !self.is_awake(host) {
-            // A frozen leader plans when it thaws.
+            // A stalled leader plans when it resumes.
             self.schedule(1000, SimEvent::Plan { term });
             return;
         }
         let now = self.hosts[host].clock.read(self.at);
         let leader = &mut self.leaders[index];
-        let fleet = leader.frozen.clone().unwrap_or_else(|| self.fleet.clone());
-        if !leader.todo.is_empty() {
+        let fleet = leader.deposed_view.clone().unwrap_or_else(|| self.fleet.clone());
+        if !leader.pending.is_empty() {
             return;
         }
-        leader.planned = false;
+        leader.is_plan_scheduled = false;
         let poll = self.poll_sources(index, &fleet);
         self.leaders[index].sightings.observe(&fleet, now);
         let plan = planner::plan(&fleet, &self.leaders[index].sightings, now);
@@ -235,34 +246,34 @@ impl World {
         let leader = &mut self.leaders[index];
         leader.holds = plan.holds.iter().map(|(hold, _)| hold.clone()).collect();
         leader.successors = plan.successors;
-        let wake = plan.wake.map(|wake| self.hosts[host].clock.when(wake));
+        let wake = plan.wake.map(|wake| self.hosts[host].clock.time_of(wake));
         let at = self.at;
-        let acts = plan.acts;
+        let mutations = plan.mutations;
         let leader = &mut self.leaders[index];
-        let backoff_until = |act: &Act| match act {
-            Act::Plan { service, planned_at, .. } => {
+        let backoff_until = |mutation: &Mutation| match mutation {
+            Mutation::Plan { service, planned_at, .. } => {
                 let (revision, until) = leader.refused.get(service)?;
                 (revision == planned_at && at < *until).then_some(*until)
             }
             _ => None,
         };
-        let backoff: Option<SimTime> = acts.iter().filter_map(backoff_until).min();
-        leader.todo = acts.into_iter().filter(|act| backoff_until(act).is_none()).collect();
+        let backoff: Option<SimTime> = mutations.iter().filter_map(backoff_until).min();
+        leader.pending = mutations.into_iter().filter(|mutation| backoff_until(mutation).is_none()).collect();
         let wake = wake.into_iter().chain(backoff).chain(poll).min();
-        let busy = !leader.todo.is_empty();
+        let busy = !leader.pending.is_empty();
         for number in 0..self.leaders[index].holds.len() {
             let name = hold_label(&self.leaders[index].holds[number].why);
             self.coverage.hit(Group::Hold, name);
         }
-        self.leaders[index].is_backing_off = backoff.is_some() && self.scenario.sharing(0).len() > 1;
+        self.leaders[index].is_backing_off = backoff.is_some() && self.scenario.sharing_database(0).len() > 1;
         self.check_invariants(|invariants, world| {
             invariants.check_plan(world, &world.leaders[index], &fleet)
         });
         if busy {
-            let after = self.message_latency();
-            self.schedule(after, SimEvent::Propose { term });
+            let delay = self.message_latency();
+            self.schedule(delay, SimEvent::Propose { term });
         } else if let Some(wake) = wake {
-            let sooner = self.leaders[index].wake.is_none_or(|known| wake < known || known <= at);
+            let sooner = self.leaders[index].wake.is_none_or(|scheduled| wake < scheduled || scheduled <= at);
             if sooner {
                 self.leaders[index].wake = Some(wake);
                 self.schedule_at(wake.max(at + 1), SimEvent::Plan { term });
@@ -273,31 +284,33 @@ impl World {
     pub(super) fn propose_planned(&mut self, term: u64) {
         let Some(index) = self.leaders.iter().position(|leader| leader.term == term) else { return };
         let host = self.leaders[index].host;
-        let Some(act) = self.leaders[index].todo.pop_front() else { return };
-        let leads = self.leaders[index].frozen.is_none() && self.has_majority(host);
+        let Some(mutation) = self.leaders[index].pending.pop_front() else { return };
+        let is_leader = self.leaders[index].deposed_view.is_none() && self.has_majority(host);
         self.leaders[index].sequence += 1;
         let sequence = self.leaders[index].sequence;
-        let command = Self::command(format!("{}.leader.{term}", self.hosts[host].name), sequence, act);
+        let command = Self::command(format!("{}.leader.{term}", self.hosts[host].name), sequence, mutation);
         if self.gates.is_some() {
-            self.planned.insert((command.proposer.clone(), sequence), self.leaders[index].moment);
+            self.plan_times.insert((command.proposer.clone(), sequence), self.leaders[index].plan_time);
         }
-        if leads {
+        if is_leader {
             let reply = self.commit(&command);
-            self.note_refusal(index, &command.act, &reply);
+            self.record_refusal(index, &command.mutation, &reply);
         } else if self.rng.one_in(8) {
             // The entry had already reached the new leader, which commits it later.
             let proposal = self.add_proposal(host, Origin::Detached, command);
-            let after = self.rng.below(MAX_DELAY_MS);
-            self.schedule(after, SimEvent::ProposalArrives { proposal, from: host });
+            let delay = self.rng.below(MAX_DELAY_MS);
+            self.schedule(delay, SimEvent::ProposalArrives { proposal, from: host });
         }
-        let more = self.leaders.iter().any(|leader| leader.term == term && !leader.todo.is_empty());
-        let after = self.message_latency() + 1;
+        let more = self.leaders.iter().any(|leader| leader.term == term && !leader.pending.is_empty());
+        let delay = self.message_latency() + 1;
         let next = if more { SimEvent::Propose { term } } else { SimEvent::Plan { term } };
-        self.schedule(after, next);
+        self.schedule(delay, next);
     }
 
-    fn note_refusal(&mut self, index: usize, act: &Act, reply: &Reply) {
-        let (Act::Plan { service, planned_at, .. }, Reply::Planned(results)) = (act, reply) else { return };
+    fn record_refusal(&mut self, index: usize, mutation: &Mutation, reply: &Reply) {
+        let (Mutation::Plan { service, planned_at, .. }, Reply::Planned(results)) = (mutation, reply) else {
+            return;
+        };
         if results.iter().all(Result::is_err)
             && let Some(leader) = self.leaders.get_mut(index)
         {
@@ -307,14 +320,14 @@ impl World {
 
     /// Registers a proposal, and returns its index.
     pub(super) fn add_proposal(&mut self, host: HostIndex, origin: Origin, command: Command) -> usize {
-        let run = self.hosts[host].runs;
+        let run = self.hosts[host].run_count;
         let began = self.hosts[host].clock.read(self.at);
         self.proposals.push(Proposal {
             command,
             host,
             run,
             origin,
-            began,
+            sent_at: began,
             reply: None,
             revision: Revision(0),
             done: false,
@@ -324,26 +337,29 @@ impl World {
 
     /// Sends a proposal to the leader, and retries until it gets a reply.
     pub(super) fn send_proposal(&mut self, host: HostIndex, run: u64, proposal: usize) {
-        if self.proposals[proposal].done || self.hosts[host].runs != run || self.hosts[host].agent.is_none() {
+        if self.proposals[proposal].done
+            || self.hosts[host].run_count != run
+            || self.hosts[host].agent.is_none()
+        {
             return;
         }
-        if self.hosts[host].frozen != 0 {
+        if self.hosts[host].agent_stalls != 0 {
             return self.schedule(500, SimEvent::SendProposal { host, run, proposal });
         }
         let reaches = self
             .working_leader()
             .is_some_and(|leader| self.is_awake(leader) && self.network.can_send(host, leader));
-        if !reaches || self.is_lost() {
-            let after = self.rng.between(RETRY_DELAY_MS, 2 * RETRY_DELAY_MS);
-            return self.schedule(after, SimEvent::SendProposal { host, run, proposal });
+        if !reaches || self.should_drop_message() {
+            let delay = self.rng.between(RETRY_DELAY_MS, 2 * RETRY_DELAY_MS);
+            return self.schedule(delay, SimEvent::SendProposal { host, run, proposal });
         }
         let noise = self.scenario.noise;
         let late = !self.settling && self.rng.per_mille(noise.late);
-        let after = if late { self.rng.below(MAX_DELAY_MS) } else { self.message_latency() };
-        self.schedule(after, SimEvent::ProposalArrives { proposal, from: host });
+        let delay = if late { self.rng.below(MAX_DELAY_MS) } else { self.message_latency() };
+        self.schedule(delay, SimEvent::ProposalArrives { proposal, from: host });
         if !self.settling && self.rng.per_mille(noise.twice) {
-            let after = self.rng.below(MAX_DELAY_MS);
-            self.schedule(after, SimEvent::ProposalArrives { proposal, from: host });
+            let delay = self.rng.below(MAX_DELAY_MS);
+            self.schedule(delay, SimEvent::ProposalArrives { proposal, from: host });
         }
         let timeout = self.rng.between(REPLY_TIMEOUT_MS, REPLY_TIMEOUT_MS + RETRY_DELAY_MS);
         self.schedule(timeout, SimEvent::SendProposal { host, run, proposal });
@@ -357,24 +373,24 @@ impl World {
         }
         let mut command = self.proposals[proposal].command.clone();
         if let Some(leader) = self.leaders.last() {
-            leader.successors.add_to(&mut command.act);
+            leader.successors.add_to(&mut command.mutation);
         }
         let reply = self.commit(&command);
         let needs_no_reply = matches!(self.proposals[proposal].origin, Origin::Detached);
-        if needs_no_reply || !self.network.can_send(leader, from) || self.is_lost() {
+        if needs_no_reply || !self.network.can_send(leader, from) || self.should_drop_message() {
             return;
         }
         self.proposals[proposal].reply = Some(reply);
         self.proposals[proposal].revision = self.fleet.revision;
         let run = self.proposals[proposal].run;
-        let after = self.message_latency() + 1;
-        self.schedule(after, SimEvent::Answered { proposal, run });
+        let delay = self.message_latency() + 1;
+        self.schedule(delay, SimEvent::ReplyArrives { proposal, run });
     }
 
     /// The age of a proposal, by its host's clock.
     pub(super) fn proposal_age(&self, proposal: usize) -> Duration {
         let proposal = &self.proposals[proposal];
         let now: Timestamp = self.hosts[proposal.host].clock.read(self.at);
-        now.since(proposal.began)
+        now.since(proposal.sent_at)
     }
 }

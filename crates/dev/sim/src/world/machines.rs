@@ -1,7 +1,7 @@
 //! Delivers events to the host machines, and dispatches their effects.
 
 use model::{
-    fleet::{Act, PhaseKind, Report},
+    fleet::{Mutation, PhaseKind, Report},
     host::{Effect, Event, Setup},
 };
 
@@ -17,22 +17,22 @@ impl World {
     pub(crate) fn setup(&self, host: HostIndex, service: ServiceIndex) -> Setup {
         let spec = self.scenario.service(service);
         Setup {
-            headful: spec.has_balancer,
+            has_balancer: spec.has_balancer,
             probe: spec.probe,
             notifies_ready: false,
             instances: spec.instances,
             instances_at_once: spec.instances_at_once,
-            // Some hosts lack the key, and a configuration error removes it temporarily.
+            // Every fourth host has no `beside` port, and a configuration error removes the port temporarily.
             beside: (spec.beside && host % 4 != 3 && self.hosts[host].config_errors[service] == 0)
                 .then_some(180),
             seed: self.scenario.seed ^ ((host as u64) << 8) ^ service as u64,
         }
     }
 
-    pub(super) fn deadline(&mut self, host: HostIndex, service: ServiceIndex, run: u64) {
+    pub(super) fn on_deadline(&mut self, host: HostIndex, service: ServiceIndex, run: u64) {
         let at = self.at;
         let node = &mut self.hosts[host];
-        if node.runs != run {
+        if node.run_count != run {
             return;
         }
         let Some(agent) = &mut node.agent else { return };
@@ -48,13 +48,13 @@ impl World {
     pub(super) fn deliver(&mut self, host: HostIndex, service: ServiceIndex, run: u64, event: Event) {
         let now = self.hosts[host].clock.read(self.at);
         let node = &mut self.hosts[host];
-        if node.runs != run {
+        if node.run_count != run {
             return;
         }
-        let frozen = node.frozen != 0;
+        let is_stalled = node.agent_stalls != 0;
         let Some(agent) = &mut node.agent else { return };
         let machine = &mut agent.machines[service];
-        if frozen {
+        if is_stalled {
             if event != Event::DeadlinePassed {
                 machine.waiting.push(event);
             }
@@ -69,11 +69,11 @@ impl World {
             self.trace(|| format!("h{host} {}: {label}", service));
         }
         for effect in self.shuffle_effects(effects) {
-            if !self.survives(host) {
+            if !self.survives_effect(host) {
                 return;
             }
             self.begin_effect(host, service, run, effect);
-            if self.hosts[host].runs != run || self.hosts[host].agent.is_none() {
+            if self.hosts[host].run_count != run || self.hosts[host].agent.is_none() {
                 return;
             }
         }
@@ -95,15 +95,15 @@ impl World {
     }
 
     /// Counts down to a planned crash, and returns whether the agent survives this effect.
-    fn survives(&mut self, host: HostIndex) -> bool {
-        let Some((left, down)) = self.hosts[host].planned_crash else { return true };
-        if let Some(left) = left.checked_sub(1) {
-            self.hosts[host].planned_crash = Some((left, down));
+    fn survives_effect(&mut self, host: HostIndex) -> bool {
+        let Some((remaining, down)) = self.hosts[host].planned_crash else { return true };
+        if let Some(remaining) = remaining.checked_sub(1) {
+            self.hosts[host].planned_crash = Some((remaining, down));
             return true;
         }
         self.hosts[host].planned_crash = None;
         self.kill_agent(host);
-        self.schedule(down, SimEvent::Start { host });
+        self.schedule(down, SimEvent::StartAgent { host });
         false
     }
 
@@ -114,22 +114,23 @@ impl World {
                 if self.hosts[host].disk_full > 0 {
                     // An agent that cannot write its ledger exits without acting.
                     self.kill_agent(host);
-                    return self.schedule(2000, SimEvent::Start { host });
+                    return self.schedule(2000, SimEvent::StartAgent { host });
                 }
                 let stored = &mut self.hosts[host].disks[service].ledger;
-                let begins = stored.change.is_none() && ledger.change.is_some();
-                let ends =
+                let has_begun = stored.change.is_none() && ledger.change.is_some();
+                let ended_fence =
                     stored.change.as_ref().map(|change| change.fence).filter(|_| ledger.change.is_none());
                 let stuck = ledger.change.as_ref().filter(|change| change.phase.kind() == PhaseKind::Stuck);
-                self.got_stuck.extend(stuck.map(|change| (host, service, change.fence)));
+                self.stuck_grants.extend(stuck.map(|change| (host, service, change.fence)));
                 *stored = *ledger;
                 let expected = self.hosts[host].disks[service].ledger.serving.as_ref();
-                let runs = self.keeper(self.front(host, service)).process().map(|process| &process.release);
+                let running =
+                    self.keeper(self.front(host, service)).process().map(|process| &process.release);
                 // A process that is missing at the end of its change gets time to come back.
-                if ends.is_some() && expected.map(|release| &release.id) != runs {
-                    self.hosts[host].disturbed = self.at;
+                if ended_fence.is_some() && expected.map(|release| &release.id) != running {
+                    self.hosts[host].disturbed_at = self.at;
                 }
-                if let Some(fence) = ends {
+                if let Some(fence) = ended_fence {
                     self.check_invariants(|invariants, world| {
                         invariants.check_change_end(world, host, service, fence)
                     });
@@ -137,14 +138,14 @@ impl World {
                 self.check_invariants(|invariants, world| {
                     invariants.batches.on_ledger_stored(world, world.front(host, service))
                 });
-                if begins {
+                if has_begun {
                     self.trigger_fault(host, service, Work::Change);
                 }
             }
             Effect::Log(text) => self.trace(|| format!("h{host} {service} logs: {text}")),
             Effect::Propose { id, report } => {
-                let act = self.report(host, service, report);
-                self.submit(host, Origin::Machine { service, id }, act);
+                let mutation = self.report(host, service, report);
+                self.submit(host, Origin::Machine { service, id }, mutation);
             }
             effect => {
                 let after = if is_local(&effect) { 1 } else { self.call_latency() };
@@ -153,10 +154,10 @@ impl World {
         }
     }
 
-    fn report(&self, host: HostIndex, service: ServiceIndex, report: Report) -> Act {
+    fn report(&self, host: HostIndex, service: ServiceIndex, report: Report) -> Mutation {
         let host = self.hosts[host].name.clone();
         let service = self.services[service].clone();
-        Act::Report { host, service, report }
+        Mutation::Report { host, service, report }
     }
 
     fn schedule_deadline(&mut self, host: HostIndex, service: ServiceIndex, run: u64) {
@@ -168,16 +169,16 @@ impl World {
             machine.wake_at = None;
             return;
         };
-        let due = node.clock.when(due).max(at + 1);
+        let due = node.clock.time_of(due).max(at + 1);
         if machine.wake_at != Some(due) {
             machine.wake_at = Some(due);
             self.schedule_at(due, SimEvent::Deadline { host, service, run });
         }
     }
 
-    /// Resumes a frozen agent.
-    pub(super) fn thaw(&mut self, host: HostIndex) {
-        let run = self.hosts[host].runs;
+    /// Resumes a stalled agent.
+    pub(super) fn resume_agent(&mut self, host: HostIndex) {
+        let run = self.hosts[host].run_count;
         for service in 0..self.services.len() {
             let Some(agent) = &mut self.hosts[host].agent else { return };
             let mut waiting = std::mem::take(&mut agent.machines[service].waiting);

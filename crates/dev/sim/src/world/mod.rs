@@ -29,14 +29,14 @@ use std::{
 
 use model::{
     Fence, HostId, ReleaseId, ServiceName,
-    fleet::{Act, Command, Fleet},
+    fleet::{Command, Fleet, Mutation},
     time::WallTime,
 };
 
 pub(crate) use self::{
     agents::HostSim,
     balancer::{Balancer, Target},
-    clients::Pushed,
+    clients::PushRecord,
     events::{Origin, Proposal, SimEvent},
     instance::{Instance, MAX_INSTANCES},
     keeper::{Keeper, ProcessState},
@@ -46,7 +46,7 @@ pub(crate) use self::{
 use crate::{
     Coverage, HostIndex, Rng, Scenario, ServiceIndex, SimTime,
     coverage::Exception,
-    gates::{Gates, Moment},
+    gates::{Gates, PlanTime},
     invariants::Invariants,
     scenario::Item,
 };
@@ -78,7 +78,7 @@ pub(crate) struct RunResult {
     /// Events of the simulator.
     pub(crate) events: u64,
     /// True time that passed.
-    pub(crate) lasted: SimTime,
+    pub(crate) duration_ms: SimTime,
     /// A line for each step, if tracing is on.
     pub(crate) trace: Vec<String>,
     /// The committed commands.
@@ -105,25 +105,26 @@ pub(crate) struct World {
     pub(crate) network: Network,
     pub(crate) leaders: Vec<Leader>,
     pub(crate) terms: u64,
-    pub(crate) pushed: Vec<Pushed>,
+    pub(crate) pushes: Vec<PushRecord>,
     pub(crate) client_requests: u64,
     /// The grants in which a host has been stuck, according to its own disk.
-    pub(crate) got_stuck: BTreeSet<(HostIndex, ServiceIndex, Fence)>,
+    pub(crate) stuck_grants: BTreeSet<(HostIndex, ServiceIndex, Fence)>,
     /// With `--advice`: the real database and its backups.
     pub(crate) storage: advice::Storage,
-    pub(crate) on_call: advice::OnCall,
+    pub(crate) on_call: advice::OnCallOperator,
     pub(crate) secrets: secrets::SecretsState,
     pub(crate) jobs: jobs::Jobs,
-    /// Releases of which a process was killed, or made to fail, from outside.
+    /// Releases whose process or migration has failed because of an injected fault.
     pub(crate) killed: BTreeSet<(ServiceIndex, ReleaseId)>,
     /// The triggered faults that are armed, each with its expiry.
-    armed: Vec<(usize, SimTime)>,
+    armed_faults: Vec<(usize, SimTime)>,
+    /// The faults have ended, and the fleet must now settle.
     pub(crate) settling: bool,
-    settles_until: SimTime,
-    over: bool,
+    settle_deadline: SimTime,
+    is_done: bool,
     gates: Option<Gates>,
     /// With gates: when the leaders planned their proposals, by proposer and sequence.
-    planned: BTreeMap<(String, u64), Moment>,
+    plan_times: BTreeMap<(String, u64), PlanTime>,
     pub(crate) invariants: Option<Box<Invariants>>,
     pub(crate) violation: Option<Violation>,
     pub(crate) coverage: Coverage,
@@ -139,23 +140,23 @@ type Slot = usize;
 /// Runs a scenario to its end, or until a promise is broken. `with_trace` records a line for each step.
 pub(crate) fn run(scenario: &Scenario, with_trace: bool) -> RunResult {
     let mut world = World::new(scenario.clone(), with_trace);
-    let events = world.play();
-    let counted = if scenario.has_advice {
+    let events = world.run_events();
+    let mode_coverage = if scenario.has_advice {
         world.on_call.coverage
     } else if scenario.has_jobs {
         world.jobs.coverage
     } else {
         world.coverage
     };
-    let mut coverage = world.gates.map_or(counted, |gates| gates.coverage);
-    coverage.add(world.exceptions.get_mut());
+    let mut coverage = world.gates.map_or(mode_coverage, |gates| gates.coverage);
+    coverage.merge(world.exceptions.get_mut());
     RunResult {
         violation: world.violation,
         coverage,
         rollouts: world.rollouts,
         entries: world.fleet.revision.0,
         events,
-        lasted: world.at,
+        duration_ms: world.at,
         trace: world.trace.unwrap_or_default(),
         log: world.committed,
     }
@@ -185,20 +186,20 @@ impl World {
             network: Network::default(),
             leaders: Vec::new(),
             terms: 0,
-            pushed: Vec::new(),
+            pushes: Vec::new(),
             client_requests: 0,
             killed: BTreeSet::new(),
-            got_stuck: BTreeSet::new(),
+            stuck_grants: BTreeSet::new(),
             storage: advice::Storage::default(),
-            on_call: advice::OnCall::default(),
+            on_call: advice::OnCallOperator::default(),
             secrets: secrets::SecretsState::default(),
             jobs: jobs::Jobs::default(),
-            armed: Vec::new(),
+            armed_faults: Vec::new(),
             settling: false,
-            settles_until: 0,
-            over: false,
+            settle_deadline: 0,
+            is_done: false,
             gates: scenario.has_gates.then(Gates::default),
-            planned: BTreeMap::new(),
+            plan_times: BTreeMap::new(),
             invariants: Some(Box::new(Invariants::new(&scenario))),
             violation: None,
             coverage: Coverage::default(),
@@ -220,20 +221,20 @@ impl World {
         world
     }
 
-    fn play(&mut self) -> u64 {
-        let faults_end = self.scenario.ends() + 1;
+    fn run_events(&mut self) -> u64 {
+        let faults_end = self.scenario.end_time() + 1;
         let mut events = 0;
         while self.violation.is_none() {
             let next = self.queue.peek().map(|Reverse((at, ..))| *at);
             if !self.settling && next.is_none_or(|at| faults_end < at) {
                 self.at = faults_end;
-                self.heal();
+                self.end_faults();
             }
             if self.settling && self.is_over() {
                 break;
             }
             let Some(Reverse((at, _, slot))) = self.queue.pop() else {
-                self.break_promise("liveness", "the event queue is empty".into());
+                self.record_violation("liveness", "the event queue is empty".into());
                 break;
             };
             self.at = self.at.max(at);
@@ -242,7 +243,7 @@ impl World {
             self.dispatch(scheduled);
             events += 1;
             if events > EVENTS_LIMIT {
-                self.break_promise("liveness", "the event limit is exceeded".into());
+                self.record_violation("liveness", "the event limit is exceeded".into());
             }
         }
         events
@@ -268,20 +269,20 @@ impl World {
         self.queue.push(Reverse((at, self.counter, slot)));
     }
 
-    /// Process events on a frozen host wait until it thaws.
-    fn is_frozen(&self, scheduled: &SimEvent) -> bool {
+    /// Whether the event concerns a process on a stalled host. Such an event waits until the host resumes.
+    fn is_stalled(&self, scheduled: &SimEvent) -> bool {
         match scheduled {
             SimEvent::Health { instance, .. }
             | SimEvent::Exit { instance, .. }
             | SimEvent::Restart { instance, .. }
             | SimEvent::Stopped { instance, .. }
-            | SimEvent::MigrationEnds { instance, .. } => self.hosts[instance.host].stopped != 0,
+            | SimEvent::MigrationEnds { instance, .. } => self.hosts[instance.host].host_stalls != 0,
             _ => false,
         }
     }
 
     fn dispatch(&mut self, scheduled: SimEvent) {
-        if self.is_frozen(&scheduled) {
+        if self.is_stalled(&scheduled) {
             return self.schedule(300, scheduled);
         }
         match scheduled {
@@ -290,11 +291,11 @@ impl World {
             SimEvent::ToMachine { host, service, run, event } => {
                 self.deliver(host, service, run, *event);
             }
-            SimEvent::Deadline { host, service, run } => self.deadline(host, service, run),
-            SimEvent::Call { host, service, run, effect } => self.call(host, service, run, *effect),
+            SimEvent::Deadline { host, service, run } => self.on_deadline(host, service, run),
+            SimEvent::Call { host, service, run, effect } => self.execute_effect(host, service, run, *effect),
             SimEvent::SendProposal { host, run, proposal } => self.send_proposal(host, run, proposal),
             SimEvent::ProposalArrives { proposal, from } => self.receive_proposal(proposal, from),
-            SimEvent::Answered { proposal, run } => self.on_reply(proposal, run),
+            SimEvent::ReplyArrives { proposal, run } => self.on_reply(proposal, run),
             SimEvent::DeliverState { host } => self.deliver_state(host),
             SimEvent::SendSighting { host, run } => self.send_sighting(host, run),
             SimEvent::SightingArrives { host } => self.on_sighting(host),
@@ -307,26 +308,28 @@ impl World {
             SimEvent::Restart { instance, pid } => self.restart(instance, pid),
             SimEvent::Stopped { instance, pid } => self.on_stopped(instance, pid),
             SimEvent::MigrationEnds { instance, run } => self.on_migration_exit(instance, run),
-            SimEvent::Check { instance } => self.run_health_check(instance),
-            SimEvent::Start { host } => self.start_agent(host),
+            SimEvent::HealthCheck { instance } => self.run_health_check(instance),
+            SimEvent::StartAgent { host } => self.start_agent(host),
             SimEvent::RestartAgent { host } => self.restart_agent(host),
             SimEvent::RemovePredecessor { host } => self.remove_predecessor(host),
             SimEvent::RetryEnrolment { host, run } => self.retry_enrolment(host, run),
-            SimEvent::Evidence { host } => self.commit_departure(host),
+            SimEvent::TerminationReported { host } => self.commit_departure(host),
             SimEvent::CheckServing { host, boot } => self.check_serving(host, boot),
             SimEvent::ClientRequest { proposal, tries } => self.try_client_request(proposal, tries),
-            SimEvent::LateRegistration { instance, leaves } => self.register_late(instance, leaves),
+            SimEvent::LateRegistration { instance, deregistrations } => {
+                self.register_late(instance, deregistrations);
+            }
             SimEvent::OperatorRound if self.scenario.has_advice => self.follow_advice(),
             SimEvent::OperatorRound => self.operator_round(),
         }
     }
 
     /// Builds a command with an arbitrary wall time, because no decision may depend on that.
-    pub(crate) fn command(proposer: String, sequence: u64, act: Act) -> Command {
+    pub(crate) fn command(proposer: String, sequence: u64, mutation: Mutation) -> Command {
         let hash =
-            proposer.bytes().fold(sequence, |all, byte| all.wrapping_mul(31).wrapping_add(byte.into()));
+            proposer.bytes().fold(sequence, |hash, byte| hash.wrapping_mul(31).wrapping_add(byte.into()));
         let at = WallTime(hash.wrapping_mul(0x9E37_79B9_7F4A_7C15) % WALL_RANGE_MS);
-        Command { proposer, sequence, at, act }
+        Command { proposer, sequence, at, mutation }
     }
 
     /// Runs a check, and records its violation.
@@ -338,16 +341,16 @@ impl World {
         let verdict = check(&mut invariants, self);
         self.invariants = Some(invariants);
         if let Err((promise, text)) = verdict {
-            self.break_promise(promise, text);
+            self.record_violation(promise, text);
         }
     }
 
-    /// See [`Coverage::excuses`].
-    pub(crate) fn excuses(&self, exception: Exception, has_cause: bool) -> bool {
-        self.exceptions.borrow_mut().excuses(exception, has_cause)
+    /// See [`Coverage::exempts`].
+    pub(crate) fn exempts(&self, exception: Exception, applies: bool) -> bool {
+        self.exceptions.borrow_mut().exempts(exception, applies)
     }
 
-    pub(crate) fn break_promise(&mut self, promise: &'static str, text: String) {
+    pub(crate) fn record_violation(&mut self, promise: &'static str, text: String) {
         self.trace(|| format!("BROKEN {promise}: {text}"));
         let at = self.at;
         self.violation.get_or_insert(Violation { promise, text, at });
@@ -372,7 +375,7 @@ impl World {
     }
 
     /// Whether this message is lost.
-    pub(crate) fn is_lost(&mut self) -> bool {
+    pub(crate) fn should_drop_message(&mut self) -> bool {
         let lost = self.scenario.noise.lost;
         !self.settling && self.rng.per_mille(lost)
     }
@@ -389,7 +392,7 @@ impl World {
     /// Whether the fleet's record is of this machine, and not of a predecessor with the same name.
     pub(crate) fn is_recorded_machine(&self, host: HostIndex) -> bool {
         let node = &self.hosts[host];
-        self.fleet.hosts.get(&node.name).is_some_and(|known| known.state == node.state)
+        self.fleet.hosts.get(&node.name).is_some_and(|record| record.state == node.state)
     }
 
     /// The index of a service.

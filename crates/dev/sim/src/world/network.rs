@@ -55,10 +55,10 @@ impl Network {
 }
 
 impl World {
-    /// Whether the agent of a host runs and is not frozen.
+    /// Whether the agent of a host runs and is not stalled.
     pub(crate) fn is_awake(&self, host: HostIndex) -> bool {
         let host = &self.hosts[host];
-        host.agent.is_some() && host.frozen == 0
+        host.agent.is_some() && host.agent_stalls == 0
     }
 
     /// Whether two agents can reach each other.

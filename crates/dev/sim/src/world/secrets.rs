@@ -1,17 +1,17 @@
-//! Operators change secrets, and hosts fetch them. Values are not simulated: some host always has them.
+//! Operators change secrets, and hosts fetch them. The transfer of values is not simulated: a fetch always finds them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use model::{
     Fence, HostId, Release, ReleaseId,
-    fleet::{Act, Reply, Report, Request, Revert, SecretsChange, SecretsGrant},
-    secrets::{BatchId, Held},
+    fleet::{Mutation, Reply, Report, Request, Revert, SecretsChange, SecretsGrant},
+    secrets::{BatchId, StoredSecrets},
 };
 
 use super::{Origin, World};
-use crate::{HostIndex, ServiceIndex, invariants::Applied};
+use crate::{HostIndex, ServiceIndex, invariants::AppliedEntry};
 
-/// The facts about secrets, kept apart from the fleet's records.
+/// The real state of secrets, independent of the fleet's records.
 #[derive(Default)]
 pub(crate) struct SecretsState {
     /// A process that starts with one of these values exits.
@@ -40,34 +40,43 @@ impl World {
             stage,
             ..Default::default()
         };
-        self.ask(services[0], Request::ChangeSecrets(change));
+        self.send_request(services[0], Request::ChangeSecrets(change));
     }
 
     pub(super) fn unset_secret(&mut self, service: ServiceIndex, stage: bool) {
         let unset = [format!("KEY{}", self.client_requests % 3)].into();
-        self.ask(service, Request::ChangeSecrets(SecretsChange { unset, stage, ..Default::default() }));
+        self.send_request(
+            service,
+            Request::ChangeSecrets(SecretsChange { unset, stage, ..Default::default() }),
+        );
     }
 
     pub(super) fn grant_secrets(&mut self, service: ServiceIndex, host: HostIndex, revoke: bool) {
         let Some(host) = self.hosts.get(host) else { return };
         let grant = SecretsGrant { hosts: [host.name.clone()].into(), future_hosts: revoke, revoke };
-        self.ask(service, Request::GrantSecrets(grant));
+        self.send_request(service, Request::GrantSecrets(grant));
     }
 
     pub(super) fn roll_back_with_secrets(&mut self, service: ServiceIndex) {
-        self.ask(service, Request::Revert(Revert { with_staged_secrets: true, ..Revert::default() }));
+        self.send_request(
+            service,
+            Request::Revert(Revert { with_staged_secrets: true, ..Revert::default() }),
+        );
     }
 
     fn grant_all_hosts(&mut self, service: ServiceIndex) {
-        self.ask(service, Request::GrantSecrets(SecretsGrant { future_hosts: true, ..Default::default() }));
+        self.send_request(
+            service,
+            Request::GrantSecrets(SecretsGrant { future_hosts: true, ..Default::default() }),
+        );
     }
 
-    /// After the faults, the operator grants the hosts that wait for it.
+    /// After the faults, the operator grants all hosts access to the secrets again.
     pub(super) fn restore_grants(&mut self) {
         for service in 0..self.services.len() {
             if self
                 .service_record(service)
-                .is_some_and(|known| known.secrets.is_used() && !known.secrets.all_hosts)
+                .is_some_and(|record| record.secrets.is_used() && !record.secrets.all_hosts)
             {
                 self.grant_all_hosts(service);
             }
@@ -75,8 +84,8 @@ impl World {
     }
 
     /// Takes note of an operator's accepted request.
-    pub(super) fn record_secrets(&mut self, applied: &Applied<'_>) {
-        let Act::Ask { service, request, .. } = applied.act else { return };
+    pub(super) fn record_secrets(&mut self, applied: &AppliedEntry<'_>) {
+        let Mutation::Request { service, request, .. } = applied.mutation else { return };
         match (request, self.service_number(service)) {
             _ if matches!(applied.reply, Reply::Refused(_))
                 || applied.before.services == applied.after.services => {}
@@ -93,7 +102,7 @@ impl World {
             }
             (Request::GrantSecrets(grant), Some(number)) => {
                 let is_granted = |host| grant.future_hosts || grant.hosts.contains(&host);
-                self.secrets.revoked.retain(|(of, host)| *of != number || !is_granted(host.clone()));
+                self.secrets.revoked.retain(|(other, host)| *other != number || !is_granted(host.clone()));
             }
             _ => (),
         }
@@ -106,32 +115,34 @@ impl World {
         {
             let service = self.services[number].clone();
             let host_service = self.fleet.hosts[&name].services.get(&service);
-            let Some((host_service, known)) = host_service.zip(self.fleet.services.get(&service)) else {
+            let Some((host_service, record)) = host_service.zip(self.fleet.services.get(&service)) else {
                 continue;
             };
-            let versions = if known.secrets.is_granted(&name) { &known.secrets.versions[..] } else { &[] };
-            let held =
-                Held { versions: versions.iter().map(|version| version.id).collect(), ..Held::default() };
-            if self.hosts[host].disk_full != 0 || host_service.secrets == held {
+            let versions = if record.secrets.is_granted(&name) { &record.secrets.versions[..] } else { &[] };
+            let stored = StoredSecrets {
+                versions: versions.iter().map(|version| version.id).collect(),
+                ..StoredSecrets::default()
+            };
+            if self.hosts[host].disk_full != 0 || host_service.secrets == stored {
                 continue;
             }
             if !versions.is_empty() && self.secrets.revoked.contains(&(number, name.clone())) {
-                return self.break_promise("P23", format!("h{host} gets secrets after their revocation"));
+                return self.record_violation("P23", format!("h{host} gets secrets after their revocation"));
             }
             for version in versions {
                 let values = version.entries.values().map(|entry| entry.batch.clone());
                 self.secrets.files.insert((number, version.id), values.collect());
             }
-            self.hosts[host].disks[number].secrets.extend(&held.versions);
+            self.hosts[host].disks[number].secrets.extend(&stored.versions);
             self.submit(
                 host,
                 Origin::Detached,
-                Act::Report { host: name.clone(), service, report: Report::Secrets(held) },
+                Mutation::Report { host: name.clone(), service, report: Report::Secrets(stored) },
             );
         }
     }
 
-    /// Whether a process that starts now has a wrong value. Like every fault, that ends when the fleet is to settle.
+    /// Whether a process that starts now exits because of a wrong secret. This never happens once the faults have ended.
     pub(super) fn fails_on_secret(&mut self, service: ServiceIndex, release: &Release) -> bool {
         let SecretsState { wrong, untested, files, failed_untested, .. } = &mut self.secrets;
         let file =

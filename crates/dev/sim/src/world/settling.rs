@@ -2,7 +2,7 @@
 
 use model::{
     fleet::{
-        Availability, Halt, Halting, MigrationState, PhaseKind, Request, RolloutPhase, Service, Verdict,
+        Availability, Halt, HaltedPhase, MigrationState, PhaseKind, Request, RolloutPhase, Service, Verdict,
     },
     host::{Phase, TargetHealth},
 };
@@ -11,54 +11,55 @@ use super::{Instance, SimEvent, World};
 use crate::{HostIndex, ServiceIndex, SimTime, invariants::p24_jobs};
 
 /// The time limit for settling, in milliseconds.
-pub(super) const LIMIT: SimTime = 3 * 3600 * 1000;
+pub(super) const SETTLE_LIMIT_MS: SimTime = 3 * 3600 * 1000;
 /// The time between two rounds of the operator, in milliseconds.
-pub(super) const ROUND: u64 = 30_000;
+pub(super) const ROUND_INTERVAL_MS: u64 = 30_000;
 
 impl World {
     pub(super) fn is_over(&self) -> bool {
-        self.over
+        self.is_done
     }
 
     /// Ends the run if the fleet has settled, and otherwise acts on its holds.
     pub(super) fn operator_round(&mut self) {
-        if self.is_settled() && p24_jobs::overdue(self).is_none() {
-            self.over = true;
+        if self.is_settled() && p24_jobs::overdue_job(self).is_none() {
+            self.is_done = true;
             return self.check_invariants(|invariants, world| invariants.check_settled(world));
         }
-        if self.settles_until < self.at {
+        if self.settle_deadline < self.at {
             let why = self.describe_unsettled();
-            return self.break_promise("liveness", why);
+            return self.record_violation("liveness", why);
         }
         self.remove_dead_hosts();
         self.restore_grants();
         for service in 0..self.services.len() {
             for request in self.remedies_for(service) {
-                self.ask(service, request);
+                self.send_request(service, request);
             }
         }
         if self.scenario.database.is_some() {
             self.resolve_database_holds();
         }
         self.resolve_gate_holds();
-        // Some holds show only while a window is open, so the rounds must not keep step with its period.
+        // Some holds show only while a window is open. Shift the rounds, so that they do not always find it closed.
         let drift = if self.gates.is_some() { 1100 } else { 0 };
-        self.schedule(ROUND + drift, SimEvent::OperatorRound);
+        self.schedule(ROUND_INTERVAL_MS + drift, SimEvent::OperatorRound);
     }
 
     /// Removes dead hosts. The cloud keeps reporting those that it knows of, and the operator removes the others.
     fn remove_dead_hosts(&mut self) {
         for host in 0..self.hosts.len() {
             self.remove_predecessor(host);
-            let known = self.fleet.hosts.get(&self.hosts[host].name);
-            if self.hosts[host].terminated && known.is_some_and(|known| known.departed.is_none()) {
+            let recorded = self.fleet.hosts.get(&self.hosts[host].name);
+            if self.hosts[host].terminated && recorded.is_some_and(|recorded| recorded.departed.is_none()) {
                 self.commit_departure(host);
             }
         }
     }
 
-    /// Whether a service later in this round is halted by the release's unknown migration. A retry through an earlier
-    /// service would forestall its verdict in every round.
+    /// Whether a service after `number` is halted because the result of the release's migration is unknown. The
+    /// operator must then not retry that migration for this service: in every round, the retry would arrive before the
+    /// request that resolves the other service's halt.
     fn awaits_verdict_after(&self, number: ServiceIndex, release: &model::ReleaseId) -> bool {
         let later = &self.services[number + 1..];
         later.iter().filter_map(|name| self.fleet.services.get(name)?.active()).any(|rollout| {
@@ -78,9 +79,9 @@ impl World {
                     requests
                         .extend(target.clone().map(|release| Request::ResolveMigration { release, verdict }));
                 }
-                RolloutPhase::Halted { during: Halting::Rolling, .. } => {
+                RolloutPhase::Halted { during: HaltedPhase::Rolling, .. } => {
                     // A rollback cannot be undone.
-                    requests.push(Request::Abort { leave: rollout.goes_back() });
+                    requests.push(Request::Abort { leave: rollout.is_rollback() });
                 }
                 RolloutPhase::Halted { .. } => requests.push(Request::Resume),
                 _ if rollout.paused.is_some() => requests.push(Request::Resume),
@@ -96,7 +97,7 @@ impl World {
                 requests.push(Request::ResolveMigration { release: last.id.clone(), verdict });
             }
         }
-        for (host, host_service) in self.fleet.declaring(&self.services[number]) {
+        for (host, host_service) in self.fleet.hosts_declaring(&self.services[number]) {
             if host_service.parked.is_some() {
                 requests.push(Request::Admit { host: host.clone() });
             }
@@ -112,15 +113,17 @@ impl World {
             if host_service.change.as_ref().is_some_and(|change| change.phase == PhaseKind::Stuck) {
                 requests.push(Request::BreakSlot { host: host.clone() });
             }
-            // The agent reports an external deregistration, but does not undo it. A drain and an admit do.
-            let lost = self.host_number(host).is_some_and(|host_index| {
-                self.instances(self.front(host_index, number))
-                    .any(|instance| self.standing(instance) == TargetHealth::Absent && self.serves(instance))
+            // The agent reports an external deregistration, but does not undo it. Draining the host and then admitting
+            // it registers it again.
+            let is_deregistered = self.host_number(host).is_some_and(|host_index| {
+                self.instances(self.front(host_index, number)).any(|instance| {
+                    self.target_health(instance) == TargetHealth::Absent && self.serves(instance)
+                })
             });
-            let quiet =
+            let is_idle =
                 service.active.is_none() && host_service.change.is_none() && host_service.parked.is_none();
-            if quiet
-                && lost
+            if is_idle
+                && is_deregistered
                 && self.scenario.service(number).has_balancer
                 && host_service.availability == Availability::Out
             {
@@ -133,13 +136,13 @@ impl World {
     /// Hosts that are down can use up the budget. The operator then aborts the rollout, or excludes them.
     fn budget_remedies(&self, number: ServiceIndex, service: &Service) -> Vec<Request> {
         let name = &self.services[number];
-        let spent = self.leaders.last().is_some_and(|leader| {
+        let is_budget_spent = self.leaders.last().is_some_and(|leader| {
             leader.holds.iter().any(|hold| hold.service == *name && hold.why.name() == "budget_spent")
         });
         match service.active() {
-            Some(active) if spent && !active.goes_back() => vec![Request::Abort { leave: false }],
-            _ if spent => {
-                let out = self.fleet.declaring(name).filter(|(_, host_service)| {
+            Some(active) if is_budget_spent && !active.is_rollback() => vec![Request::Abort { leave: false }],
+            _ if is_budget_spent => {
+                let out = self.fleet.hosts_declaring(name).filter(|(_, host_service)| {
                     host_service.counts_toward_capacity() && host_service.change.is_none()
                 });
                 let out = out.filter(|(_, host_service)| host_service.availability != Availability::In);
@@ -151,7 +154,8 @@ impl World {
 
     pub(super) fn is_settled(&self) -> bool {
         let services = (0..self.services.len()).all(|service| {
-            self.service_record(service).is_none_or(|known| known.active.is_none() && known.stopped.is_none())
+            self.service_record(service)
+                .is_none_or(|recorded| recorded.active.is_none() && recorded.stopped.is_none())
         });
         services
             && self.is_database_settled()
@@ -167,10 +171,10 @@ impl World {
         let ledger = agent.machines[number].host.ledger();
         let Some(service) = self.fleet.services.get(&self.services[number]) else { return false };
         let record = self.fleet.hosts.get(&node.name);
-        let Some(known) = record.and_then(|record| record.services.get(&self.services[number])) else {
+        let Some(recorded) = record.and_then(|record| record.services.get(&self.services[number])) else {
             return false;
         };
-        let wanted = service.last_completed();
+        let desired = service.last_completed();
         // A stuck host whose slot was broken counts as settled if it has nothing left to try: no release has
         // completed, the completed one has failed here, or its old release is faulty here.
         let stuck = ledger.change.as_ref().is_some_and(|change| matches!(change.phase, Phase::Stuck { .. }));
@@ -179,41 +183,41 @@ impl World {
             .as_ref()
             .is_some_and(|it| self.release_spec(number, &it.id).defect_on(host).is_some());
         let has_no_target =
-            wanted.is_none_or(|wanted| known.failed.as_ref().is_some_and(|(it, _)| *it == wanted.id));
+            desired.is_none_or(|desired| recorded.failed.as_ref().is_some_and(|(it, _)| *it == desired.id));
         let is_idle = ledger.change.is_none() && ledger.other().is_none()
             || stuck && (is_faulty || has_no_target || self.awaits_newer_release(number));
         if !agent.enrolled || !is_idle || !ledger.reports.is_empty() {
             return false;
         }
-        let failed = known.failed.as_ref().map(|(release, _)| release);
-        // A joiner whose own migration cannot succeed stays where it is, and a hold says so.
-        let barred = wanted.is_some_and(|wanted| {
-            let failed = matches!(service.migration(wanted, &node.name), MigrationState::Failed { .. });
+        let failed = recorded.failed.as_ref().map(|(release, _)| release);
+        // A new host whose per-host migration cannot succeed counts as settled, if a hold reports the failure.
+        let is_migration_blocked = desired.is_some_and(|desired| {
+            let failed = matches!(service.migration(desired, &node.name), MigrationState::Failed { .. });
             let holds = self.leaders.last().map(|leader| leader.holds.as_slice()).unwrap_or_default();
             let has_hold = holds
                 .iter()
                 .any(|hold| hold.why.name() == "migration_failed" && hold.why.host() == Some(&node.name));
-            failed && has_hold && !self.release_spec(number, &wanted.id).migration_succeeds(&service.policy)
+            failed && has_hold && !self.release_spec(number, &desired.id).migration_succeeds(&service.policy)
         });
         // Without a completed release, a process left by an exclusion or a failed rollback keeps running.
-        let has_converged = wanted.is_none()
-            || known.current.as_ref() == wanted
-            || (wanted.is_some() && failed == wanted.map(|wanted| &wanted.id))
-            || barred
+        let has_converged = desired.is_none()
+            || recorded.current.as_ref() == desired
+            || (desired.is_some() && failed == desired.map(|desired| &desired.id))
+            || is_migration_blocked
             || self.awaits_newer_release(number)
             || service.mixed;
-        let is_healthy = known.current.as_ref().is_none_or(|current| {
+        let is_healthy = recorded.current.as_ref().is_none_or(|current| {
             let is_faulty = self.release_spec(number, &current.id).defect_on(host).is_some();
-            is_faulty || known.availability == Availability::In && self.is_in_service(host, number)
+            is_faulty || recorded.availability == Availability::In && self.is_in_service(host, number)
         });
-        known.change.is_none()
-            && known.overlap.retiring.is_none()
-            && (has_converged && (is_healthy || stuck) || known.excluded.is_some())
+        recorded.change.is_none()
+            && recorded.overlap.retiring.is_none()
+            && (has_converged && (is_healthy || stuck) || recorded.excluded.is_some())
     }
 
     /// Whether a host receives and answers requests.
     pub(crate) fn is_in_service(&self, host: HostIndex, service: ServiceIndex) -> bool {
-        let mut sides = Instance::both(host, service).into_iter();
+        let mut sides = Instance::both_sides(host, service).into_iter();
         sides.any(|side| self.instances(side).all(|instance| self.is_instance_in_service(instance)))
     }
 
@@ -221,10 +225,10 @@ impl World {
     pub(crate) fn is_instance_in_service(&self, instance: Instance) -> bool {
         let spec = self.scenario.service(instance.service);
         if spec.has_balancer {
-            return self.routes(instance) && self.serves(instance);
+            return self.routes_to(instance) && self.serves(instance);
         }
-        let runs = self.keeper(instance).process().is_some_and(|process| !process.stopping);
-        runs && (!spec.probe || self.serves(instance))
+        let is_running = self.keeper(instance).process().is_some_and(|process| !process.stopping);
+        is_running && (!spec.probe || self.serves(instance))
     }
 
     pub(super) fn describe_unsettled(&self) -> String {
@@ -233,7 +237,7 @@ impl World {
         });
         let mut text =
             format!("the fleet has not settled; holds: {}", holds.unwrap_or_else(|| "no leader".into()));
-        if let Some(job) = p24_jobs::overdue(self) {
+        if let Some(job) = p24_jobs::overdue_job(self) {
             text.push_str(&format!("; the job {job} has not run"));
         }
         for (name, service) in &self.fleet.services {
@@ -246,8 +250,8 @@ impl World {
                 let node = &self.hosts[host];
                 let ledger = node.agent.as_ref().map(|agent| agent.machines[service].host.ledger());
                 let record = self.fleet.hosts.get(&node.name);
-                let known = record.and_then(|record| record.services.get(&self.services[service]));
-                text.push_str(&format!("\nh{host} {service}: ledger {ledger:?}\n  known {known:?}"));
+                let recorded = record.and_then(|record| record.services.get(&self.services[service]));
+                text.push_str(&format!("\nh{host} {service}: ledger {ledger:?}\n  known {recorded:?}"));
                 if let Some(agent) = &node.agent {
                     let now = node.clock.read(self.at);
                     text.push_str(&format!("\n  sees {:?}", agent.machines[service].host.sighting(now)));

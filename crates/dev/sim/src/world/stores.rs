@@ -63,8 +63,8 @@ impl World {
                 ..PrestartResult::default()
             };
         }
-        let one = releases.get(rng.index(releases.len().max(1)));
-        let releases = one.map(|release| (release.id.clone(), "no such interpreter".to_owned()));
+        let failing = releases.get(rng.index(releases.len().max(1)));
+        let releases = failing.map(|release| (release.id.clone(), "no such interpreter".to_owned()));
         PrestartResult { host: None, beside: None, releases: releases.into_iter().collect() }
     }
 
@@ -75,8 +75,8 @@ impl World {
         keep: &BTreeSet<ReleaseId>,
     ) -> Vec<ReleaseId> {
         let staged = &mut self.hosts[host].disks[service].staged;
-        let gone: Vec<ReleaseId> = staged.difference(keep).cloned().collect();
+        let removed: Vec<ReleaseId> = staged.difference(keep).cloned().collect();
         staged.retain(|release| keep.contains(release));
-        gone
+        removed
     }
 }

@@ -1,13 +1,13 @@
 //! Formats commands and replies for the trace.
 
-use model::fleet::{Act, Reply};
+use model::fleet::{Mutation, Reply};
 
-pub(super) fn describe_act(act: &Act) -> String {
-    match act {
-        Act::Report { host, service, report } => format!("{host} {service} reports {report:?}"),
-        Act::Plan { service, steps, .. } => format!("plan for {service}: {steps:?}"),
-        Act::Ask { service, request, .. } => format!("request for {service}: {request:?}"),
-        Act::Enrol(enrolment) => format!("{} enrols", enrolment.host),
+pub(super) fn describe_mutation(mutation: &Mutation) -> String {
+    match mutation {
+        Mutation::Report { host, service, report } => format!("{host} {service} reports {report:?}"),
+        Mutation::Plan { service, steps, .. } => format!("plan for {service}: {steps:?}"),
+        Mutation::Request { service, request, .. } => format!("request for {service}: {request:?}"),
+        Mutation::Enrol(enrolment) => format!("{} enrols", enrolment.host),
         other => format!("{other:?}"),
     }
 }

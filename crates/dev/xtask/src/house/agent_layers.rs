@@ -39,7 +39,7 @@ pub(super) fn check(tree: &Tree) -> Vec<Problem> {
     for (path, text) in tree.with_extension("rs") {
         let Some(module) = top_level_module(path) else { continue };
         let Some(layer) = LAYERS.iter().position(|name| *name == module) else {
-            problems.push(Problem::of(path, format!("`{module}` has no layer; add it in {}", file!())));
+            problems.push(Problem::in_file(path, format!("`{module}` has no layer; add it in {}", file!())));
             continue;
         };
         for (line, name) in root_imports(text) {
@@ -102,7 +102,10 @@ mod tests {
     use super::*;
 
     fn problems(file: &str, text: &str) -> Vec<String> {
-        check(&Tree::of(&[(&format!("{SOURCE_DIR}/{file}"), text)])).iter().map(ToString::to_string).collect()
+        check(&Tree::from_files(&[(&format!("{SOURCE_DIR}/{file}"), text)]))
+            .iter()
+            .map(ToString::to_string)
+            .collect()
     }
 
     #[test]

@@ -15,8 +15,8 @@ fn check_crate(metadata: &Metadata, tree: &Tree, package: &Package) -> Vec<Probl
     let manifest = metadata.relative(&package.manifest_path);
     let undescribed = description
         .is_empty()
-        .then(|| Problem::of(manifest, "`description` is empty; say in one line what the crate is for"));
-    let roots = package.targets.iter().filter(|target| is_documented(target));
+        .then(|| Problem::in_file(manifest, "`description` is empty; say in one line what the crate is for"));
+    let roots = package.targets.iter().filter(|target| needs_docs(target));
     let undocumented = roots.filter_map(|target| {
         let path = metadata.relative(&target.src_path);
         let starts_with_docs = tree.text(path)?.trim_start().starts_with("//!");
@@ -28,7 +28,7 @@ fn check_crate(metadata: &Metadata, tree: &Tree, package: &Package) -> Vec<Probl
 }
 
 /// Tests and build scripts need no crate docs.
-fn is_documented(target: &Target) -> bool {
+fn needs_docs(target: &Target) -> bool {
     target.kind.iter().any(|kind| matches!(kind.as_str(), "lib" | "bin" | "proc-macro"))
 }
 
@@ -38,7 +38,7 @@ mod tests {
 
     use super::*;
 
-    fn found(description: Option<&str>, kind: &str, text: &str) -> Vec<String> {
+    fn problem_messages(description: Option<&str>, kind: &str, text: &str) -> Vec<String> {
         let metadata = json!({
             "packages": [{
                 "id": "a", "name": "a", "version": "0.1.0", "description": description, "dependencies": [],
@@ -48,30 +48,31 @@ mod tests {
             "workspace_members": ["a"], "workspace_root": "/repo", "target_directory": "/repo/target",
         });
         let metadata = serde_json::from_value(metadata).expect("valid metadata");
-        let problems = check(&metadata, &Tree::of(&[("crates/a/src/x.rs", text)]));
+        let problems = check(&metadata, &Tree::from_files(&[("crates/a/src/x.rs", text)]));
         problems.iter().map(Problem::to_string).collect()
     }
 
     #[test]
     fn documented_crate_passes() {
-        assert_eq!(found(Some("Does it"), "lib", "\n//! Does it.\n"), Vec::<String>::new());
-        assert_eq!(found(Some("Does it"), "test", "use a::b;\n"), Vec::<String>::new());
+        assert_eq!(problem_messages(Some("Does it"), "lib", "\n//! Does it.\n"), Vec::<String>::new());
+        assert_eq!(problem_messages(Some("Does it"), "test", "use a::b;\n"), Vec::<String>::new());
     }
 
     #[test]
     fn missing_description_or_docs_is_reported() {
         for description in [None, Some(""), Some(" ")] {
-            let found = found(description, "lib", "//! Does it.\n");
+            let messages = problem_messages(description, "lib", "//! Does it.\n");
             assert!(
-                found.len() == 1 && found[0].starts_with("crates/a/Cargo.toml: `description`"),
-                "{found:?}"
+                messages.len() == 1 && messages[0].starts_with("crates/a/Cargo.toml: `description`"),
+                "{messages:?}"
             );
         }
         for kind in ["lib", "bin"] {
-            let found = found(Some("Does it"), kind, "/// Not about the crate.\nfn main() {}\n");
+            let messages =
+                problem_messages(Some("Does it"), kind, "/// Not about the crate.\nfn main() {}\n");
             assert!(
-                found.len() == 1 && found[0].starts_with("crates/a/src/x.rs:1: starts without"),
-                "{found:?}"
+                messages.len() == 1 && messages[0].starts_with("crates/a/src/x.rs:1: starts without"),
+                "{messages:?}"
             );
         }
     }

@@ -8,7 +8,8 @@ const MAX_LINES: usize = 600;
 pub(super) fn check(tree: &Tree) -> Vec<Problem> {
     let long = tree.with_extension("rs").filter_map(|(path, text)| {
         let lines = text.lines().count();
-        (lines > MAX_LINES).then(|| Problem::of(path, format!("{lines} lines, over {MAX_LINES}; split it")))
+        (lines > MAX_LINES)
+            .then(|| Problem::in_file(path, format!("{lines} lines, over {MAX_LINES}; split it")))
     });
     long.collect()
 }
@@ -18,7 +19,7 @@ mod tests {
     use super::*;
 
     fn problems(lines: usize) -> usize {
-        check(&Tree::of(&[("a.rs", &"x\n".repeat(lines)), ("long.md", &"x\n".repeat(900))])).len()
+        check(&Tree::from_files(&[("a.rs", &"x\n".repeat(lines)), ("long.md", &"x\n".repeat(900))])).len()
     }
 
     #[test]

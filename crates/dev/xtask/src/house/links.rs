@@ -10,11 +10,11 @@ use crate::verify::Problem;
 
 pub(super) fn check(tree: &Tree) -> Vec<Problem> {
     let pages = tree.with_extension("md");
-    let found = pages.flat_map(|(page, text)| {
+    let problems = pages.flat_map(|(page, text)| {
         let links = markdown::links(text).into_iter();
         links.filter_map(|link| check_link(tree, page, text, &link))
     });
-    found.collect()
+    problems.collect()
 }
 
 /// Returns the files and folders of the repository that a page links to.
@@ -25,7 +25,7 @@ pub(crate) fn linked_paths<'a>(tree: &'a Tree, page: &'a Path) -> impl Iterator<
 }
 
 fn check_link(tree: &Tree, page: &Path, text: &str, link: &Link<'_>) -> Option<Problem> {
-    let problem = |what: &str| Some(Problem::at(page, link.line, format!("link to {}: {what}", link.to)));
+    let problem = |reason: &str| Some(Problem::at(page, link.line, format!("link to {}: {reason}", link.to)));
     let (path, anchor) = link.to.split_once('#').unwrap_or((link.to, ""));
     if is_external(path) {
         return None;
@@ -37,7 +37,7 @@ fn check_link(tree: &Tree, page: &Path, text: &str, link: &Link<'_>) -> Option<P
         return problem("there is no such file");
     }
     let target_text = if path.is_empty() { Some(text) } else { tree.text(&target) };
-    let is_page = path.is_empty() || target.extension().is_some_and(|end| end == "md");
+    let is_page = path.is_empty() || target.extension().is_some_and(|extension| extension == "md");
     if !anchor.is_empty()
         && is_page
         && !target_text.is_some_and(|text| markdown::anchors(text).contains(anchor))
@@ -77,7 +77,7 @@ fn resolve(page: &Path, link: &str) -> Option<PathBuf> {
 mod tests {
     use super::*;
 
-    fn found(link: &str) -> Option<String> {
+    fn problem_for(link: &str) -> Option<String> {
         let page = format!("# Top\n[x]({link})\n");
         let files = [
             ("README.md", "# Read me\n"),
@@ -85,7 +85,7 @@ mod tests {
             ("docs/guide/logs.md", ""),
             ("LICENSE", ""),
         ];
-        let problems = check(&Tree::of(&files));
+        let problems = check(&Tree::from_files(&files));
         assert!(problems.len() <= 1, "{problems:?}");
         problems.first().map(Problem::to_string)
     }
@@ -104,7 +104,7 @@ mod tests {
             "https://example.org/none#x",
             "mailto:a@example.org",
         ] {
-            assert_eq!(found(link), None, "{link}");
+            assert_eq!(problem_for(link), None, "{link}");
         }
     }
 
@@ -118,7 +118,7 @@ mod tests {
             ("../../a.md", "points outside the repository"),
             ("/etc/a.md", "points outside the repository"),
         ] {
-            assert_eq!(found(link), Some(format!("docs/a.md:2: link to {link}: {problem}")));
+            assert_eq!(problem_for(link), Some(format!("docs/a.md:2: link to {link}: {problem}")));
         }
     }
 }

@@ -12,11 +12,11 @@ pub(super) struct Link<'a> {
 
 /// All links and images: `[text](to)` and `[label]: to`.
 pub(super) fn links(text: &str) -> Vec<Link<'_>> {
-    let of_line = |(line, text)| {
+    let links_in_line = |(line, text)| {
         let found = labels_and_targets(text).into_iter();
         found.map(move |(label, to)| Link { line, label, to })
     };
-    prose(text).flat_map(of_line).collect()
+    prose(text).flat_map(links_in_line).collect()
 }
 
 /// The page's anchors, derived from its headings as Git hosting sites do.
@@ -29,9 +29,9 @@ pub(super) fn anchors(text: &str) -> BTreeSet<String> {
     });
     let name = |title: &str| {
         let name = slug(title.trim());
-        let earlier = seen.entry(name.clone()).or_default();
-        *earlier += 1;
-        if *earlier == 1 { name } else { format!("{name}-{}", *earlier - 1) }
+        let count = seen.entry(name.clone()).or_default();
+        *count += 1;
+        if *count == 1 { name } else { format!("{name}-{}", *count - 1) }
     };
     headings.map(name).collect()
 }
@@ -72,7 +72,7 @@ fn labels_and_targets(line: &str) -> Vec<(&str, &str)> {
         match c {
             '`' => in_code = !in_code,
             '(' if previous == ']' && !in_code => {
-                let to = target(&line[at + 1..closing(&line[at..]) + at]);
+                let to = target(&line[at + 1..closing_paren(&line[at..]) + at]);
                 found.extend(to.map(|to| (label(&line[..at]), to)));
             }
             _ => (),
@@ -89,7 +89,7 @@ fn label(before: &str) -> &str {
 }
 
 /// The position of the bracket that closes the one at the start of `text`, or the end of `text` if there is none.
-fn closing(text: &str) -> usize {
+fn closing_paren(text: &str) -> usize {
     let mut depth = 0_usize;
     for (at, c) in text.char_indices() {
         match c {
@@ -115,7 +115,7 @@ fn target(inside: &str) -> Option<&str> {
 mod tests {
     use super::*;
 
-    fn found(text: &str) -> Vec<(usize, &str)> {
+    fn link_targets(text: &str) -> Vec<(usize, &str)> {
         links(text).iter().map(|link| (link.line, link.to)).collect()
     }
 
@@ -124,7 +124,7 @@ mod tests {
         let text =
             "see [a](a.md) and ![b](img/b.png \"B\")\n\n- [c](<c d.md>) [e](f(1).md#g)\n[label]: h.md 'H'\n";
         assert_eq!(
-            found(text),
+            link_targets(text),
             [(1, "a.md"), (1, "img/b.png"), (3, "c d.md"), (3, "f(1).md#g"), (4, "h.md")]
         );
     }
@@ -139,7 +139,7 @@ mod tests {
     #[test]
     fn links_in_code_and_footnotes_are_ignored() {
         let text = "`[a](a.md)`\n```text\n[b](b.md)\n~~~\n```\n[^1]: words.md\n[x] (y)\n~~~\n[z](z.md)\n~~~\n[c](c.md)";
-        assert_eq!(found(text), [(11, "c.md")]);
+        assert_eq!(link_targets(text), [(11, "c.md")]);
     }
 
     #[test]

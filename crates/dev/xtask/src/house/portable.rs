@@ -19,9 +19,9 @@ pub(super) fn check(shell: &Shell, tree: &Tree) -> Result<Vec<Problem>> {
     Ok(problems(&shell.read(command)?, tree))
 }
 
-/// `listed` has a crate on each line: `api v0.1.0 (/repo/crates/api)`.
-fn problems(listed: &str, tree: &Tree) -> Vec<Problem> {
-    let folders = listed.lines().filter_map(|line| line.split_once("/crates/")?.1.split(')').next());
+/// `crate_list` has a crate on each line: `api v0.1.0 (/repo/crates/api)`.
+fn problems(crate_list: &str, tree: &Tree) -> Vec<Problem> {
+    let folders = crate_list.lines().filter_map(|line| line.split_once("/crates/")?.1.split(')').next());
     let folders: Vec<String> = folders.map(|name| format!("crates/{name}/src")).collect();
     let sources =
         tree.with_extension("rs").filter(|(path, _)| folders.iter().any(|folder| path.starts_with(folder)));
@@ -40,21 +40,22 @@ fn problems(listed: &str, tree: &Tree) -> Vec<Problem> {
 mod tests {
     use super::*;
 
-    fn found(listed: &str) -> Vec<String> {
-        let reads = "fn f() {\n    read(\"/proc/self/exe\");\n}\n";
-        let tree = Tree::of(&[("crates/agent/src/a.rs", reads), ("crates/api/src/b.rs", "fn f() {}\n")]);
-        problems(listed, &tree).iter().map(Problem::to_string).collect()
+    fn problem_messages(crate_list: &str) -> Vec<String> {
+        let source = "fn f() {\n    read(\"/proc/self/exe\");\n}\n";
+        let tree =
+            Tree::from_files(&[("crates/agent/src/a.rs", source), ("crates/api/src/b.rs", "fn f() {}\n")]);
+        problems(crate_list, &tree).iter().map(Problem::to_string).collect()
     }
 
     #[test]
     fn portable_code_passes() {
-        let listed = "cli v0.1.0 (/repo/crates/cli)\napi v0.1.0 (/repo/crates/api) (*)\nlibc v0.2.191\n";
-        assert_eq!(found(listed), Vec::<String>::new());
+        let crate_list = "cli v0.1.0 (/repo/crates/cli)\napi v0.1.0 (/repo/crates/api) (*)\nlibc v0.2.191\n";
+        assert_eq!(problem_messages(crate_list), Vec::<String>::new());
     }
 
     #[test]
     fn linux_path_is_reported_with_line() {
-        let found = found("agent v0.1.0 (/repo/crates/agent)\n");
+        let found = problem_messages("agent v0.1.0 (/repo/crates/agent)\n");
         assert_eq!(found.len(), 1, "{found:?}");
         assert!(found[0].starts_with("crates/agent/src/a.rs:2: only Linux has this"), "{found:?}");
     }

@@ -4,17 +4,21 @@ use super::tree::Tree;
 use crate::verify::Problem;
 
 /// Statements that look like declarations but are not.
-const PLAIN: [&str; 6] = ["syntax", "package", "import", "option", "reserved", "extensions"];
+const IGNORED_KEYWORDS: [&str; 6] = ["syntax", "package", "import", "option", "reserved", "extensions"];
 
 /// Declarations that start with a keyword.
-const NAMED: [&str; 5] = ["message", "enum", "service", "rpc", "oneof"];
+const DECLARATION_KEYWORDS: [&str; 5] = ["message", "enum", "service", "rpc", "oneof"];
 
 pub(super) fn check(tree: &Tree) -> Vec<Problem> {
     let files = tree.with_extension("proto");
     let found = files.flat_map(|(path, text)| {
         let undocumented = undocumented(text).into_iter();
-        undocumented.map(move |(line, what)| {
-            Problem::at(path, line, format!("{what} has no comment; say on the line above what it means"))
+        undocumented.map(move |(line, declaration)| {
+            Problem::at(
+                path,
+                line,
+                format!("{declaration} has no comment; say on the line above what it means"),
+            )
         })
     });
     found.collect()
@@ -29,11 +33,11 @@ fn undocumented(text: &str) -> Vec<(usize, String)> {
             after_comment = true;
             continue;
         }
-        if let Some(what) = declared(line)
+        if let Some(declaration) = parse_declaration(line)
             && !after_comment
             && !line.contains("//")
         {
-            found.push((number, what));
+            found.push((number, declaration));
         }
         after_comment = false;
     }
@@ -41,14 +45,14 @@ fn undocumented(text: &str) -> Vec<(usize, String)> {
 }
 
 /// Describes the declaration on a line, if there is one.
-fn declared(line: &str) -> Option<String> {
+fn parse_declaration(line: &str) -> Option<String> {
     let code = line.split("//").next()?.trim();
     let words: Vec<_> = code.split(|c: char| c.is_whitespace() || matches!(c, '(' | '{' | ';')).collect();
     let first = *words.first()?;
-    if PLAIN.contains(&first) {
+    if IGNORED_KEYWORDS.contains(&first) {
         return None;
     }
-    if NAMED.contains(&first) && words.len() > 1 && !code.contains('=') {
+    if DECLARATION_KEYWORDS.contains(&first) && words.len() > 1 && !code.contains('=') {
         return Some(format!("{first} {}", words[1]));
     }
     let (before, after) = code.split_once('=')?;
@@ -103,7 +107,7 @@ enum Kind {
 
     #[test]
     fn uncommented_declarations_are_reported() {
-        for (line, what) in [
+        for (line, declaration) in [
             ("service A {", "service A"),
             ("rpc Ask(Question) returns (Answer);", "rpc Ask"),
             ("rpc Ask (Question)", "rpc Ask"),
@@ -115,7 +119,7 @@ enum Kind {
             ("map<string, uint32> ages=2;", "field ages"),
             ("KIND_ONE = 1;", "value KIND_ONE"),
         ] {
-            assert_eq!(undocumented(&format!("\n{line}\n")), [(2, what.to_owned())], "{line}");
+            assert_eq!(undocumented(&format!("\n{line}\n")), [(2, declaration.to_owned())], "{line}");
             assert_eq!(undocumented(&format!("// About it.\n{line}\n")), [], "{line}");
             assert_eq!(undocumented(&format!("// About something else.\n\n{line}\n")).len(), 1, "{line}");
         }
@@ -123,7 +127,8 @@ enum Kind {
 
     #[test]
     fn problem_includes_location_and_fix() {
-        let found = check(&Tree::of(&[("proto/a.proto", "message M {}\n"), ("a.rs", "message M {}\n")]));
+        let found =
+            check(&Tree::from_files(&[("proto/a.proto", "message M {}\n"), ("a.rs", "message M {}\n")]));
         let found: Vec<_> = found.iter().map(Problem::to_string).collect();
         assert_eq!(found, ["proto/a.proto:1: message M has no comment; say on the line above what it means"]);
     }

@@ -41,14 +41,14 @@ impl Tree {
                 let name = name.to_string_lossy();
                 let is_tool_folder = name.starts_with('.') && !HIDDEN_FOLDERS.contains(&&*name);
                 // Cargo tags its target directory, whatever that is called.
-                let is_built = name == "target" || entry.path().join("CACHEDIR.TAG").exists();
-                if !is_tool_folder && !is_built {
+                let is_build_output = name == "target" || entry.path().join("CACHEDIR.TAG").exists();
+                if !is_tool_folder && !is_build_output {
                     self.descend(root, &path)?;
                 }
             } else if kind.is_file() {
-                let is_read =
-                    path.extension().is_some_and(|end| TEXT_EXTENSIONS.iter().any(|read| end == *read));
-                if is_read {
+                let is_text =
+                    path.extension().is_some_and(|ext| TEXT_EXTENSIONS.iter().any(|known| ext == *known));
+                if is_text {
                     let text = fs::read_to_string(entry.path());
                     let text = text.with_context(|| format!("read {}", entry.path().display()))?;
                     self.texts.insert(path.clone(), text);
@@ -66,7 +66,7 @@ impl Tree {
 
     /// All loaded files with this extension.
     pub(crate) fn with_extension(&self, extension: &str) -> impl Iterator<Item = (&Path, &str)> {
-        self.texts().filter(move |(path, _)| path.extension().is_some_and(|end| end == extension))
+        self.texts().filter(move |(path, _)| path.extension().is_some_and(|ext| ext == extension))
     }
 
     /// All loaded files.
@@ -86,7 +86,7 @@ impl Tree {
 
     /// Builds a test tree from these files and their parent folders.
     #[cfg(test)]
-    pub(crate) fn of(files: &[(&str, &str)]) -> Self {
+    pub(crate) fn from_files(files: &[(&str, &str)]) -> Self {
         let texts: BTreeMap<_, _> =
             files.iter().map(|(path, text)| (path.into(), (*text).to_owned())).collect();
         let paths = texts.keys().flat_map(|path: &PathBuf| path.ancestors().map(Path::to_owned)).collect();

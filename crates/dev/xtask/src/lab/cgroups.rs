@@ -26,19 +26,19 @@ impl Cgroups {
 
 impl Drop for Cgroups {
     fn drop(&mut self) {
-        let is_over = |run| run == process::id() || !Path::new(&format!("/proc/{run}")).exists();
+        let is_finished = |run| run == process::id() || !Path::new(&format!("/proc/{run}")).exists();
         for tree in MOUNT_POINTS {
-            sweep(Path::new(tree), is_over);
+            sweep(Path::new(tree), is_finished);
         }
     }
 }
 
 /// Removes the cgroups of finished runs.
-fn sweep(tree: &Path, is_over: impl Fn(u32) -> bool) {
+fn sweep(tree: &Path, is_finished: impl Fn(u32) -> bool) {
     let Ok(entries) = fs::read_dir(tree) else { return };
     for entry in entries.flatten() {
         let name = entry.file_name();
-        if name.to_str().and_then(run_of).is_some_and(&is_over)
+        if name.to_str().and_then(run_pid).is_some_and(&is_finished)
             && let Err(error) = remove(&entry.path())
         {
             eprintln!("lab: remove the cgroup {}: {error}", entry.path().display());
@@ -46,7 +46,7 @@ fn sweep(tree: &Path, is_over: impl Fn(u32) -> bool) {
     }
 }
 
-fn run_of(name: &str) -> Option<u32> {
+fn run_pid(name: &str) -> Option<u32> {
     name.strip_prefix(PREFIX)?.split('-').next()?.parse().ok()
 }
 
@@ -65,7 +65,7 @@ fn remove(cgroup: &Path) -> io::Result<()> {
             Err(error) if error.kind() == io::ErrorKind::ResourceBusy && Instant::now() < deadline => {
                 thread::sleep(Duration::from_millis(20));
             }
-            done => return done,
+            result => return result,
         }
     }
 }

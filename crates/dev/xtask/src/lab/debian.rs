@@ -30,8 +30,8 @@ pub(super) fn root(shell: &Shell, target_directory: &Path) -> Result<PathBuf> {
     }
     let mut command = Command::new("mmdebstrap");
     command.args(["--quiet", "--variant=apt", PACKAGES, PREPARE, "trixie"]).arg(&partial);
-    let ran = shell.run(command)?;
-    ensure!(ran.succeeded, "mmdebstrap failed\n{}", ran.unprinted_output);
+    let result = shell.run(command)?;
+    ensure!(result.succeeded, "mmdebstrap failed\n{}", result.unprinted_output);
     // Without this file, systemd treats each boot as the first, and prompts for settings.
     fs::write(partial.join("etc/machine-id"), "").context("write the machine id")?;
     fs::rename(&partial, &root).with_context(|| format!("create {}", root.display()))?;

@@ -12,17 +12,17 @@ fn external(name: &str) -> Value {
     json!({ "name": name, "kind": null })
 }
 
-fn of_kind(kind: &str, mut dependency: Value) -> Value {
+fn with_kind(kind: &str, mut dependency: Value) -> Value {
     dependency["kind"] = json!(kind);
     dependency
 }
 
 /// Returns the problems when only `package` has dependencies.
-fn found(package: &str, dependencies: &[Value]) -> Vec<String> {
+fn problems_for(package: &str, dependencies: &[Value]) -> Vec<String> {
     let names = ALLOWED.iter().map(|(name, _)| *name).filter(|name| *name != package);
     let others = names.map(|name| crate_json(name, &[]));
     let packages: Vec<_> = others.chain([crate_json(package, dependencies)]).collect();
-    found_in(&packages)
+    problems_in(&packages)
 }
 
 fn crate_json(name: &str, dependencies: &[Value]) -> Value {
@@ -36,7 +36,7 @@ fn crate_json(name: &str, dependencies: &[Value]) -> Value {
     })
 }
 
-fn found_in(packages: &[Value]) -> Vec<String> {
+fn problems_in(packages: &[Value]) -> Vec<String> {
     let members: Vec<_> = packages.iter().map(|package| package["id"].clone()).collect();
     let metadata = json!({
         "packages": packages,
@@ -60,13 +60,13 @@ fn assert_one_problem(found: &[String], parts: &[&str]) {
 fn allowed_dependencies_pass() {
     for (package, allowed) in ALLOWED {
         let dependencies: Vec<_> = allowed.iter().map(|name| internal(name)).collect();
-        assert_eq!(found(package, &dependencies), Vec::<String>::new());
+        assert_eq!(problems_for(package, &dependencies), Vec::<String>::new());
     }
 }
 
 #[test]
 fn upward_dependency_is_reported_with_fix() {
-    let found = found("model", &[internal("ports")]);
+    let found = problems_for("model", &[internal("ports")]);
     assert_one_problem(
         &found,
         &[
@@ -80,15 +80,15 @@ fn upward_dependency_is_reported_with_fix() {
 #[test]
 fn dev_and_build_dependencies_are_checked() {
     assert_one_problem(
-        &found("probe", &[of_kind("dev", internal("raft"))]),
+        &problems_for("probe", &[with_kind("dev", internal("raft"))]),
         &["probe -> raft in [dev-dependencies]"],
     );
     assert_one_problem(
-        &found("probe", &[of_kind("build", internal("api"))]),
+        &problems_for("probe", &[with_kind("build", internal("api"))]),
         &["probe -> api in [build-dependencies]"],
     );
     assert_one_problem(
-        &found("cli", &[of_kind("dev", external("openraft"))]),
+        &problems_for("cli", &[with_kind("dev", external("openraft"))]),
         &["openraft is only for raft"],
     );
 }
@@ -96,37 +96,37 @@ fn dev_and_build_dependencies_are_checked() {
 #[test]
 fn confined_crates_are_rejected_elsewhere() {
     assert_eq!(
-        found("raft", &[external("openraft"), external("redb"), external("tonic")]),
+        problems_for("raft", &[external("openraft"), external("redb"), external("tonic")]),
         Vec::<String>::new()
     );
-    assert_one_problem(&found("agent", &[external("redb")]), &["agent -> redb", "only for raft"]);
+    assert_one_problem(&problems_for("agent", &[external("redb")]), &["agent -> redb", "only for raft"]);
     assert_one_problem(
-        &found("supervisor", &[external("tonic-health")]),
+        &problems_for("supervisor", &[external("tonic-health")]),
         &["tonic is only for agent, api, bench, cli, demo, probe, raft, tests"],
     );
-    assert_one_problem(&found("agent", &[external("aws-sdk-ec2")]), &["aws-sdk- is only for aws"]);
-    assert_one_problem(&found("agent", &[external("prost-types")]), &["prost is only for api"]);
+    assert_one_problem(&problems_for("agent", &[external("aws-sdk-ec2")]), &["aws-sdk- is only for aws"]);
+    assert_one_problem(&problems_for("agent", &[external("prost-types")]), &["prost is only for api"]);
 }
 
 #[test]
 fn model_may_use_only_serde_and_thiserror() {
-    let dependencies = [external("serde"), external("thiserror"), of_kind("dev", external("proptest"))];
-    assert_eq!(found("model", &dependencies), Vec::<String>::new());
+    let dependencies = [external("serde"), external("thiserror"), with_kind("dev", external("proptest"))];
+    assert_eq!(problems_for("model", &dependencies), Vec::<String>::new());
     assert_one_problem(
-        &found("model", &[external("tokio")]),
+        &problems_for("model", &[external("tokio")]),
         &["model -> tokio", "model is pure and uses only serde and thiserror"],
     );
 }
 
 #[test]
 fn external_crate_may_share_a_workspace_name() {
-    assert_eq!(found("probe", &[external("config")]), Vec::<String>::new());
+    assert_eq!(problems_for("probe", &[external("config")]), Vec::<String>::new());
 }
 
 #[test]
 fn unlisted_crate_fails() {
     assert_one_problem(
-        &found("extras", &[]),
+        &problems_for("extras", &[]),
         &["crates/extras/Cargo.toml: crate extras is not in the layers"],
     );
 }
@@ -134,7 +134,7 @@ fn unlisted_crate_fails() {
 #[test]
 fn entry_for_a_removed_crate_is_reported() {
     let packages: Vec<_> = ALLOWED.iter().skip(1).map(|(name, _)| crate_json(name, &[])).collect();
-    assert_one_problem(&found_in(&packages), &["crate model is gone"]);
+    assert_one_problem(&problems_in(&packages), &["crate model is gone"]);
 }
 
 #[test]

@@ -7,43 +7,43 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 
-use super::{Caught, SWITCH};
+use super::{Detection, SWITCH};
 
 /// The catalogue's name for the promise that two groups never form.
 pub(super) const PROMISE: &str = "forming";
 
 /// Explores all event orders: first without the bug, which must pass, then with it.
-pub(super) fn run(binary: &Path, name: &str) -> Result<Option<Caught>> {
-    if let Some(Caught { after, .. }) = explore(binary, name, "")? {
+pub(super) fn run(binary: &Path, name: &str) -> Result<Option<Detection>> {
+    if let Some(Detection { effort, .. }) = explore(binary, name, "")? {
         anyhow::bail!(
-            "with no bug enabled, two groups form after {after}; `cargo xtask sim --forming --only {name}` shows it"
+            "with no bug enabled, two groups form after {effort}; `cargo xtask sim --forming --only {name}` shows it"
         );
     }
     explore(binary, name, name)
 }
 
-fn explore(binary: &Path, scenario: &str, planted: &str) -> Result<Option<Caught>> {
+fn explore(binary: &Path, scenario: &str, planted: &str) -> Result<Option<Detection>> {
     let mut command = Command::new(binary);
     command.args(["--forming", "--planted", "--only", scenario]).env(SWITCH, planted).stdin(Stdio::null());
     let output = command.output().with_context(|| format!("run {}", binary.display()))?;
     let stdout = String::from_utf8_lossy(&output.stdout);
-    let caught = caught(&stdout);
+    let detection = parse_detection(&stdout);
     ensure!(
-        output.status.success() != caught.is_some(),
+        output.status.success() != detection.is_some(),
         "{} with {planted} printed no valid result: {stdout}{}",
         binary.display(),
         String::from_utf8_lossy(&output.stderr)
     );
-    Ok(caught)
+    Ok(detection)
 }
 
 /// Reads `  two groups, after 9 events:`, and the events below it.
-fn caught(stdout: &str) -> Option<Caught> {
+fn parse_detection(stdout: &str) -> Option<Detection> {
     let (_, rest) = stdout.split_once("  two groups, after ")?;
-    let (after, rest) = rest.split_once(":\n")?;
+    let (effort, rest) = rest.split_once(":\n")?;
     let events = rest.lines().take_while(|line| line.starts_with(' '));
     let trace = events.map(|event| format!("\n{event}")).collect();
-    Some(Caught { after: after.to_owned(), promise: PROMISE.to_owned(), seed: None, trace })
+    Some(Detection { effort: effort.to_owned(), promise: PROMISE.to_owned(), seed: None, trace })
 }
 
 #[cfg(test)]
@@ -53,8 +53,8 @@ mod tests {
     #[test]
     fn parses_simulator_output() {
         let stdout = "forming: a: 7 states\n  two groups, after 2 events:\n    1. one\n    2. other\nsim: forming: 7 states\n";
-        let found = caught(stdout).unwrap();
-        assert_eq!((found.after.as_str(), found.trace.as_str()), ("2 events", "\n    1. one\n    2. other"));
-        assert!(caught("sim: forming: 9 states, never two groups, 0 s").is_none());
+        let found = parse_detection(stdout).unwrap();
+        assert_eq!((found.effort.as_str(), found.trace.as_str()), ("2 events", "\n    1. one\n    2. other"));
+        assert!(parse_detection("sim: forming: 9 states, never two groups, 0 s").is_none());
     }
 }

@@ -28,28 +28,28 @@ type Bug<'a> = (&'a str, &'a Edit);
 
 /// Plants the bugs in `text`. Bugs with the same range become alternatives; any other overlap is an error.
 pub(super) fn plant(text: &str, edits: &[Bug<'_>]) -> Result<String> {
-    let mut places: Vec<(Range<usize>, Vec<Bug<'_>>)> = Vec::new();
+    let mut ranges: Vec<(Range<usize>, Vec<Bug<'_>>)> = Vec::new();
     for (name, edit) in edits {
-        let place = place(text, edit).with_context(|| format!("locate the edit for {name}"))?;
-        match places.iter_mut().find(|(other, _)| *other == place) {
+        let range = locate(text, edit).with_context(|| format!("locate the edit for {name}"))?;
+        match ranges.iter_mut().find(|(other, _)| *other == range) {
             Some((_, bugs)) => bugs.push((name, edit)),
-            None => places.push((place, vec![(name, edit)])),
+            None => ranges.push((range, vec![(name, edit)])),
         }
     }
-    places.sort_by_key(|(place, _)| place.start);
-    for pair in places.windows(2) {
+    ranges.sort_by_key(|(range, _)| range.start);
+    for pair in ranges.windows(2) {
         let one = pair[0].1[0].0;
         let other = pair[1].1[0].0;
         ensure!(pair[0].0.end <= pair[1].0.start, "{one} and {other} overlap, and are not at the same place");
     }
     let mut planted = String::new();
-    let mut done = 0;
-    for (place, bugs) in places {
-        planted.push_str(&text[done..place.start]);
-        planted.push_str(&switched(&text[place.clone()], &bugs)?);
-        done = place.end;
+    let mut copied_to = 0;
+    for (range, bugs) in ranges {
+        planted.push_str(&text[copied_to..range.start]);
+        planted.push_str(&with_switch(&text[range.clone()], &bugs)?);
+        copied_to = range.end;
     }
-    planted.push_str(&text[done..]);
+    planted.push_str(&text[copied_to..]);
     Ok(planted)
 }
 
@@ -73,7 +73,7 @@ pub fn quarantine_forgotten_in_snapshot<T>(_: &T) -> bool {{
     )
 }
 
-fn place(text: &str, edit: &Edit) -> Result<Range<usize>> {
+fn locate(text: &str, edit: &Edit) -> Result<Range<usize>> {
     let from = match &edit.after {
         None => 0,
         Some(after) => text.find(after).with_context(|| format!("there is no `{after}`"))? + after.len(),
@@ -83,12 +83,12 @@ fn place(text: &str, edit: &Edit) -> Result<Range<usize>> {
         edit.after.as_ref().and_then(|_| next_function(&text[from..])).map_or(text.len(), |end| from + end);
     let mut found = text[from..until].match_indices(&edit.find);
     let nth = edit.nth.unwrap_or(1);
-    let (at, it) = found
+    let (at, matched) = found
         .nth(nth.checked_sub(1).context("nth counts from 1")?)
         .with_context(|| format!("there is no `{}`", edit.find))?;
     let is_unique = edit.nth.is_some() || found.next().is_none();
     ensure!(is_unique, "there is more than one `{}`: set `after` or `nth`", edit.find);
-    Ok(from + at..from + at + it.len())
+    Ok(from + at..from + at + matched.len())
 }
 
 /// Where the next function begins.
@@ -105,7 +105,7 @@ fn next_function(text: &str) -> Option<usize> {
     lines.skip(1).find(|(_, line)| is_function(line)).map(|(begin, _)| begin)
 }
 
-fn switched(original: &str, bugs: &[Bug<'_>]) -> Result<String> {
+fn with_switch(original: &str, bugs: &[Bug<'_>]) -> Result<String> {
     if let [(_, Edit { text: Some(text), plant: None, .. })] = bugs {
         return Ok(text.clone());
     }
@@ -156,11 +156,11 @@ mod tests {
 
     #[test]
     fn missing_or_ambiguous_match_is_rejected() {
-        let refused = |text: &str, edit: &Edit| format!("{:#}", plant(text, &[("x", edit)]).unwrap_err());
-        assert!(refused("a", &edit("b", "c")).contains("there is no `b`"));
-        assert!(refused("b b", &edit("b", "c")).contains("more than one `b`"));
+        let error_for = |text: &str, edit: &Edit| format!("{:#}", plant(text, &[("x", edit)]).unwrap_err());
+        assert!(error_for("a", &edit("b", "c")).contains("there is no `b`"));
+        assert!(error_for("b b", &edit("b", "c")).contains("more than one `b`"));
         let after = Edit { after: Some("2".to_owned()), ..edit("b", "c") };
-        assert!(refused("2\nfn other() { b }", &after).contains("there is no `b`"));
+        assert!(error_for("2\nfn other() { b }", &after).contains("there is no `b`"));
         assert!(plant("b 2 b", &[("x", &after)]).unwrap().starts_with("b 2 (if"));
         let second = Edit { nth: Some(2), ..edit("b", "c") };
         assert!(plant("b 2 b", &[("x", &second)]).unwrap().starts_with("b 2 (if"));

@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::{Caught, Mutant, SWITCH};
+use super::{Detection, Mutant, SWITCH};
 
 /// The time limit for one search.
 const TIMEOUT: Duration = Duration::from_secs(600);
@@ -19,7 +19,7 @@ struct Violation {
     promise: String,
 }
 
-pub(super) fn search(binary: &Path, mutant: &Mutant, seeds: u64) -> Result<Option<Caught>> {
+pub(super) fn search(binary: &Path, mutant: &Mutant, seeds: u64) -> Result<Option<Detection>> {
     let Mutant { name, seed, basic, systems, gates, advice, fast, cron, .. } = mutant;
     let flags = [
         (basic, " --basic"),
@@ -39,7 +39,7 @@ pub(super) fn search(binary: &Path, mutant: &Mutant, seeds: u64) -> Result<Optio
             "with no bug enabled, seed {seed} breaks {promise}; `cargo xtask sim{sim_flags} --replay {seed}` shows it"
         );
     }
-    Ok(Some(Caught { after: format!("seed {seed}"), promise, seed: Some(seed), trace: String::new() }))
+    Ok(Some(Detection { effort: format!("seed {seed}"), promise, seed: Some(seed), trace: String::new() }))
 }
 
 fn run(binary: &Path, sim_flags: &str, name: &str, from: u64, seeds: u64) -> Result<Option<Violation>> {
@@ -58,18 +58,18 @@ fn run(binary: &Path, sim_flags: &str, name: &str, from: u64, seeds: u64) -> Res
     }
     let output = child.wait_with_output().with_context(|| format!("run {}", binary.display()))?;
     let stdout = String::from_utf8_lossy(&output.stdout);
-    let caught = stdout.lines().find_map(caught);
+    let violation = stdout.lines().find_map(parse_violation);
     ensure!(
-        output.status.success() != caught.is_some(),
+        output.status.success() != violation.is_some(),
         "{} with {name} printed no valid result: {stdout}{}",
         binary.display(),
         String::from_utf8_lossy(&output.stderr)
     );
-    Ok(caught)
+    Ok(violation)
 }
 
 /// Reads `sim: seed 7 breaks P5 after …`.
-fn caught(line: &str) -> Option<Violation> {
+fn parse_violation(line: &str) -> Option<Violation> {
     let rest = line.strip_prefix("sim: seed ")?;
     let (seed, rest) = rest.split_once(" breaks ")?;
     let promise = rest.split_whitespace().next()?;
@@ -82,8 +82,8 @@ mod tests {
 
     #[test]
     fn parses_simulator_output() {
-        let found = caught("sim: seed 472 breaks P6 after 12 s: h1 starts it").unwrap();
+        let found = parse_violation("sim: seed 472 breaks P6 after 12 s: h1 starts it").unwrap();
         assert_eq!((found.seed, found.promise.as_str()), (472, "P6"));
-        assert!(caught("sim: 2000 seeds, no promise broken, 7 s").is_none());
+        assert!(parse_violation("sim: 2000 seeds, no promise broken, 7 s").is_none());
     }
 }

@@ -20,7 +20,7 @@ const MAN_PAGE_PACKAGES: &[&str] = if IS_ON_LINUX { &["agent", "cli"] } else { &
 const ZIG: &str = "packaging/zig/requirements.txt";
 
 /// A finished build.
-pub(super) struct Built {
+pub(super) struct BuildOutput {
     pub(super) target_directory: PathBuf,
     /// The target triple, or `None` for a native debug build.
     pub(super) triple: Option<String>,
@@ -28,7 +28,7 @@ pub(super) struct Built {
     pub(super) native_programs: PathBuf,
 }
 
-impl Built {
+impl BuildOutput {
     /// The directory with the binaries to package.
     pub(super) fn programs(&self) -> PathBuf {
         match &self.triple {
@@ -38,7 +38,7 @@ impl Built {
     }
 
     /// The staging directory. cargo-deb maps `target/release` in `packaging/Cargo.toml` to its parent.
-    pub(super) fn packaged(&self) -> PathBuf {
+    pub(super) fn staging_dir(&self) -> PathBuf {
         let directory = self.target_directory.join(self.triple.as_deref().unwrap_or_default());
         directory.join("release/packaged")
     }
@@ -48,7 +48,7 @@ impl Built {
     }
 
     /// The target architecture.
-    pub(super) fn processor(&self) -> &str {
+    pub(super) fn architecture(&self) -> &str {
         self.triple.as_deref().and_then(|triple| triple.split('-').next()).unwrap_or(ARCH)
     }
 }
@@ -63,8 +63,8 @@ fn is_native(triple: &str) -> bool {
 }
 
 /// Debian's name for a processor.
-pub(super) fn debian_architecture(processor: &str) -> &str {
-    match processor {
+pub(super) fn debian_architecture(architecture: &str) -> &str {
+    match architecture {
         "x86_64" => "amd64",
         "aarch64" => "arm64",
         same => same,
@@ -72,7 +72,7 @@ pub(super) fn debian_architecture(processor: &str) -> &str {
 }
 
 /// Reuses the debug build. Returns `None` if the build fails.
-pub(super) fn debug(shell: &Shell, target_directory: &Path) -> Result<Option<Built>> {
+pub(super) fn debug(shell: &Shell, target_directory: &Path) -> Result<Option<BuildOutput>> {
     let Some(agent) = build::executable_of_workspace(shell, "deployinatord")? else { return Ok(None) };
     let native_programs = target_directory.join("debug");
     ensure!(
@@ -81,11 +81,11 @@ pub(super) fn debug(shell: &Shell, target_directory: &Path) -> Result<Option<Bui
         agent.display(),
         native_programs.display()
     );
-    Ok(Some(Built { target_directory: target_directory.to_owned(), triple: None, native_programs }))
+    Ok(Some(BuildOutput { target_directory: target_directory.to_owned(), triple: None, native_programs }))
 }
 
 /// Builds for the oldest supported glibc, with AWS support. Returns `None` if the build fails.
-pub(super) fn for_linux(shell: &Shell, target_directory: &Path, triple: &str) -> Result<Option<Built>> {
+pub(super) fn for_linux(shell: &Shell, target_directory: &Path, triple: &str) -> Result<Option<BuildOutput>> {
     // A Mac has no apt-get. Its `objdump` comes with the linker that Rust needs, and Python is checked below.
     if IS_ON_LINUX {
         python::prepare(shell, "package")?;
@@ -107,7 +107,7 @@ pub(super) fn for_linux(shell: &Shell, target_directory: &Path, triple: &str) ->
     let path = env::var_os("PATH").unwrap_or_default();
     let venv_bin = python.parent().map(Path::to_owned);
     let path = env::join_paths(venv_bin.into_iter().chain(env::split_paths(&path))).context("extend PATH")?;
-    if !shell.compiling(|| command.env("PATH", path).status()).context("start cargo zigbuild")?.success() {
+    if !shell.time_compile(|| command.env("PATH", path).status()).context("start cargo zigbuild")?.success() {
         return Ok(None);
     }
     for program in PROGRAMS {
@@ -117,19 +117,19 @@ pub(super) fn for_linux(shell: &Shell, target_directory: &Path, triple: &str) ->
 }
 
 /// Builds the CLI for macOS, with AWS support. Returns `None` if the build fails.
-pub(super) fn for_macos(shell: &Shell, target_directory: &Path, triple: &str) -> Result<Option<Built>> {
+pub(super) fn for_macos(shell: &Shell, target_directory: &Path, triple: &str) -> Result<Option<BuildOutput>> {
     add_target(triple)?;
     // The package with all programs depends on the agent, which compiles only for Linux.
     let mut command = shell.cargo(["build", "--locked", "--package", "cli", "--features", "aws"]);
     command.args(["--profile", build::DIST, "--target", triple]);
-    if build::built(shell, command, "deployinator")?.is_none() {
+    if build::build_binary(shell, command, "deployinator")?.is_none() {
         return Ok(None);
     }
     with_native_programs(shell, target_directory, triple)
 }
 
 /// Describes a finished build. If this machine cannot run it, builds the programs that print the manual pages.
-fn with_native_programs(shell: &Shell, target_directory: &Path, triple: &str) -> Result<Option<Built>> {
+fn with_native_programs(shell: &Shell, target_directory: &Path, triple: &str) -> Result<Option<BuildOutput>> {
     let native_programs = if is_native(triple) {
         target_directory.join(triple).join(build::DIST)
     } else {
@@ -138,7 +138,7 @@ fn with_native_programs(shell: &Shell, target_directory: &Path, triple: &str) ->
         };
         cli.parent().context("find the folder of the programs for this machine")?.to_owned()
     };
-    Ok(Some(Built {
+    Ok(Some(BuildOutput {
         target_directory: target_directory.to_owned(),
         triple: Some(triple.to_owned()),
         native_programs,

@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 
-use super::{IS_ON_LINUX, built::Built};
+use super::{IS_ON_LINUX, built::BuildOutput};
 use crate::shell::describe;
 
 pub(super) const PROGRAMS: [&str; 3] = ["deployinator", "deployinatord", "deployinatord-keeper"];
@@ -24,7 +24,7 @@ const SHELLS: [(&str, &str, &str, &str); 3] = [
 /// Repository folders to ship, and their destinations.
 const FOLDERS: [(&str, &str); 5] = [
     ("packaging/systemd", "lib/systemd/system"),
-    // systemd looks in `share` under both `/usr/local` and `~/.local`, but in `lib` only under the first.
+    // systemd looks in `share` under both `/usr/local` and `~/.local`, but in `lib` only under `/usr/local`.
     ("packaging/systemd/user", "share/systemd/user"),
     ("packaging/nginx", "share/deployinator/nginx"),
     ("packaging/inventory", "share/deployinator/inventory"),
@@ -32,41 +32,41 @@ const FOLDERS: [(&str, &str); 5] = [
 ];
 
 /// Copies the package's files into the staging directory.
-pub(super) fn gather(root: &Path, built: &Built) -> Result<()> {
-    let packaged = built.packaged();
-    if packaged.exists() {
-        fs::remove_dir_all(&packaged).with_context(|| format!("remove {}", packaged.display()))?;
+pub(super) fn gather(root: &Path, built: &BuildOutput) -> Result<()> {
+    let staging_dir = built.staging_dir();
+    if staging_dir.exists() {
+        fs::remove_dir_all(&staging_dir).with_context(|| format!("remove {}", staging_dir.display()))?;
     }
     if built.is_for_macos() {
-        copy(&built.programs().join("deployinator"), &packaged.join("bin/deployinator"))?;
+        copy(&built.programs().join("deployinator"), &staging_dir.join("bin/deployinator"))?;
     } else {
-        gather_for_hosts(root, built, &packaged)?;
+        gather_for_hosts(root, built, &staging_dir)?;
     }
-    copy(&root.join("LICENSE"), &packaged.join("share/doc/deployinator/LICENSE"))?;
-    let pages = packaged.join("share/man/man1");
+    copy(&root.join("LICENSE"), &staging_dir.join("share/doc/deployinator/LICENSE"))?;
+    let pages = staging_dir.join("share/man/man1");
     for program in MAN_PAGE_PROGRAMS {
         let path = built.native_programs.join(program);
         stdout_of(Command::new(&path).args(["man", "--dir"]).arg(&pages))?;
         for (shell, folder, prefix, suffix) in SHELLS {
             let script = stdout_of(Command::new(&path).args(["completions", shell]))?;
-            write(&packaged.join(folder).join(format!("{prefix}{program}{suffix}")), &script)?;
+            write(&staging_dir.join(folder).join(format!("{prefix}{program}{suffix}")), &script)?;
         }
     }
     let pages = files(&pages)?.into_iter().map(|page| pages.join(page));
     stdout_of(Command::new("gzip").args(["-9", "-n"]).args(pages)).map(drop)
 }
 
-fn gather_for_hosts(root: &Path, built: &Built, packaged: &Path) -> Result<()> {
+fn gather_for_hosts(root: &Path, built: &BuildOutput, staging_dir: &Path) -> Result<()> {
     for program in PROGRAMS {
-        copy(&built.programs().join(program), &packaged.join("bin").join(program))?;
+        copy(&built.programs().join(program), &staging_dir.join("bin").join(program))?;
     }
     for (from, to) in FOLDERS {
-        copy_files(&root.join(from), &packaged.join(to))?;
+        copy_files(&root.join(from), &staging_dir.join(to))?;
     }
-    // The alert rules link to its runbooks.
+    // Ship the monitoring guide, because the alert rules link to its runbooks.
     copy(
         &root.join("docs/guide/monitoring.md"),
-        &packaged.join("share/deployinator/monitoring/monitoring.md"),
+        &staging_dir.join("share/deployinator/monitoring/monitoring.md"),
     )
 }
 

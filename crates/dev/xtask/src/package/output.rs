@@ -38,9 +38,9 @@ fn platform_of<'n>(name: &'n str, version: &str) -> Option<&'n str> {
     (!platform.trim_end_matches("-darwin").contains('-')).then_some(platform)
 }
 
-/// Packs the files of `from` under the folder `top`. `date` is in seconds, and applies to all of them.
+/// Packs the files of `from` under the folder `top`. Every file gets the modification time `date`, in Unix seconds.
 pub(super) fn tarball(from: &Path, top: &str, date: u64, to: &Path) -> Result<()> {
-    // A later run would list a partial file under the final name as a package.
+    // Write under a temporary name, so that a later run cannot mistake an incomplete file for a package.
     let partial = to.with_extension("partial");
     let file = File::create(&partial).with_context(|| format!("create {}", partial.display()))?;
     let gzip = Command::new("gzip").arg("-n").stdin(Stdio::piped()).stdout(file).spawn();
@@ -50,11 +50,11 @@ pub(super) fn tarball(from: &Path, top: &str, date: u64, to: &Path) -> Result<()
     for name in contents::files(from)? {
         let mut append = || {
             let file = File::open(from.join(&name))?;
-            let found = file.metadata()?;
+            let metadata = file.metadata()?;
             let mut header = tar::Header::new_gnu();
             header.set_entry_type(tar::EntryType::Regular);
-            header.set_mode(if found.permissions().mode() & 0o100 == 0 { 0o644 } else { 0o755 });
-            header.set_size(found.len());
+            header.set_mode(if metadata.permissions().mode() & 0o100 == 0 { 0o644 } else { 0o755 });
+            header.set_size(metadata.len());
             header.set_mtime(date);
             header.set_uid(0);
             header.set_gid(0);
@@ -131,8 +131,8 @@ mod tests {
         );
         for (name, _, mode) in files {
             let path = folder.path().join("top/bin").join(name);
-            let found = path.metadata().unwrap();
-            assert_eq!((found.mode() & 0o777, found.mtime()), (mode, 1_000_000));
+            let metadata = path.metadata().unwrap();
+            assert_eq!((metadata.mode() & 0o777, metadata.mtime()), (mode, 1_000_000));
             assert_eq!(fs::read_to_string(path).unwrap(), name);
         }
     }

@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 
-use super::Packages;
+use super::Packager;
 use crate::{lab, setup};
 
 /// Includes the time to create the container.
@@ -22,22 +22,22 @@ pub(super) fn prepare() -> Result<()> {
 }
 
 /// Tests installing the package, and upgrading to a newer revision of it.
-pub(super) fn run(packages: &Packages<'_>) -> Result<ExitCode> {
-    let root = packages.shell.root().join("packaging/trial");
-    let folder = packages.built.target_directory.join("packaging");
+pub(super) fn run(packager: &Packager<'_>) -> Result<ExitCode> {
+    let root = packager.shell.root().join("packaging/trial");
+    let folder = packager.built.target_directory.join("packaging");
     let shared = folder.join("trial");
     fs::create_dir_all(&shared).with_context(|| format!("create {}", shared.display()))?;
-    packages.deb(&shared.join("first.deb"), Some("1"))?;
-    packages.deb(&shared.join("second.deb"), Some("2"))?;
+    packager.deb(&shared.join("first.deb"), Some("1"))?;
+    packager.deb(&shared.join("second.deb"), Some("2"))?;
     for script in SCRIPTS {
         fs::copy(root.join(script), shared.join(script))
             .with_context(|| format!("copy packaging/trial/{script}"))?;
     }
-    // In the foreground, so that Ctrl-C reaches it.
+    // `--foreground` lets Ctrl-C reach the script.
     let mut command = Command::new("timeout");
     command.args(["--foreground", "--kill-after=10", TIMEOUT_SECS, "sh"]).arg(root.join("run.sh"));
     command.arg(folder.join("bookworm")).arg(&shared).stdin(Stdio::null());
-    let ran = packages.shell.run(command)?;
-    println!("trial: {}", if ran.succeeded { "ok" } else { "FAILED" });
-    Ok(if ran.succeeded { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    let result = packager.shell.run(command)?;
+    println!("trial: {}", if result.succeeded { "ok" } else { "FAILED" });
+    Ok(if result.succeeded { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -1,6 +1,6 @@
 //! The packages that each kind of test needs.
 
-use super::{CLOUD_INIT, PYTHON_WORKS, SSH_SERVER, SSHD};
+use super::{CLOUD_INIT, PYTHON_CHECK, SSH_SERVER, SSHD};
 
 /// The prerequisites of one kind of test.
 pub(super) struct Part {
@@ -8,10 +8,10 @@ pub(super) struct Part {
     pub(super) about: &'static str,
     /// Debian's packages.
     pub(super) packages: &'static [&'static str],
-    /// Nothing is installed if these programs exist and `works` succeeds.
+    /// Nothing is installed if these programs exist and `check_command` succeeds.
     pub(super) programs: &'static [&'static str],
     /// A command that checks the installation. May be empty.
-    pub(super) works: &'static [&'static str],
+    pub(super) check_command: &'static [&'static str],
 }
 
 pub(super) const PARTS: [Part; 13] = [
@@ -20,14 +20,14 @@ pub(super) const PARTS: [Part; 13] = [
         about: "ShellCheck, Flake8 and mypy, for the scripts",
         packages: &["shellcheck", "flake8", "mypy", "python3-cryptography"],
         programs: &["shellcheck", "flake8", "mypy"],
-        works: &[],
+        check_command: &[],
     },
     Part {
         name: "conformance",
         about: "Python with venv and pip, for the comparison of fakeaws with moto (`cargo xtask conformance`)",
         packages: &["python3-venv"],
         programs: &["python3"],
-        works: &["python3", "-c", PYTHON_WORKS],
+        check_command: &["python3", "-c", PYTHON_CHECK],
     },
     Part {
         name: "test",
@@ -61,7 +61,7 @@ pub(super) const PARTS: [Part; 13] = [
             "/usr/sbin/mkfs.xfs",
             "zstd",
         ],
-        works: &["/usr/bin/python3", "-c", "import cryptography, google.protobuf, grpc"],
+        check_command: &["/usr/bin/python3", "-c", "import cryptography, google.protobuf, grpc"],
     },
     Part {
         name: "nix",
@@ -77,14 +77,14 @@ pub(super) const PARTS: [Part; 13] = [
             "ssh-keygen",
             "shellcheck",
         ],
-        works: &[],
+        check_command: &[],
     },
     Part {
         name: "proxies",
         about: "HAProxy and nginx, for the tests of load balancers (`cargo verify --only proxies`)",
         packages: &["haproxy", "nginx", "util-linux"],
         programs: &["/usr/sbin/haproxy", "/usr/sbin/nginx", "flock", "setpriv"],
-        works: &[],
+        check_command: &[],
     },
     Part {
         name: "databases",
@@ -110,7 +110,7 @@ pub(super) const PARTS: [Part; 13] = [
             "/usr/bin/rails",
             "/usr/bin/puma",
         ],
-        works: &["/usr/bin/python3", "-c", PYTHON_WORKS],
+        check_command: &["/usr/bin/python3", "-c", PYTHON_CHECK],
     },
     Part {
         name: "images",
@@ -152,14 +152,14 @@ pub(super) const PARTS: [Part; 13] = [
             "strip",
             "ssh-keygen",
         ],
-        works: &[],
+        check_command: &[],
     },
     Part {
         name: "monitoring",
         about: "Chromium and its driver, for the tests of the web page (`cargo verify --only monitoring`)",
         packages: &["chromium", "chromium-driver"],
         programs: &["chromium", "chromedriver"],
-        works: &[],
+        check_command: &[],
     },
     Part {
         name: "lab",
@@ -219,21 +219,21 @@ pub(super) const PARTS: [Part; 13] = [
             "/usr/bin/grub-editenv",
             SSHD,
         ],
-        works: &["/usr/bin/python3", "-c", "import psycopg2"],
+        check_command: &["/usr/bin/python3", "-c", "import psycopg2"],
     },
     Part {
         name: "package",
         about: "Python with venv and pip, and binutils, to make packages (`cargo xtask package`)",
         packages: &["python3-venv", "binutils"],
         programs: &["python3", "objdump", "strip"],
-        works: &["python3", "-c", PYTHON_WORKS],
+        check_command: &["python3", "-c", PYTHON_CHECK],
     },
     Part {
         name: "trial",
         about: "mmdebstrap and systemd-nspawn, to test packages in a container (`cargo xtask package --try`)",
         packages: &["mmdebstrap", "systemd-container"],
         programs: &["mmdebstrap", "systemd-nspawn"],
-        works: &[],
+        check_command: &[],
     },
     Part {
         name: "boot",
@@ -260,13 +260,13 @@ pub(super) const PARTS: [Part; 13] = [
             "mformat",
             "/usr/sbin/sfdisk",
         ],
-        works: &[],
+        check_command: &[],
     },
     Part {
         name: "guest",
         about: "qemu and mmdebstrap, for a virtual Debian host (`cargo verify --only guest`)",
         packages: &["qemu-system-x86", "mmdebstrap", "e2fsprogs", "binutils", "curl"],
         programs: &["qemu-system-x86_64", "mmdebstrap", "/usr/sbin/mkfs.ext4", "strip", "curl"],
-        works: &[],
+        check_command: &[],
     },
 ];

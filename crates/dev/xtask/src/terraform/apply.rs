@@ -41,23 +41,29 @@ pub(super) fn prepare(shell: &Shell) -> Result<()> {
 }
 
 /// Applies each example.
-pub(super) fn apply(shell: &Shell, work: &Workspace) -> Result<Vec<Outcome>> {
+pub(super) fn apply(shell: &Shell, workspace: &Workspace) -> Result<Vec<Outcome>> {
     let target = Metadata::of_workspace(shell)?.target_directory;
     let python = python::environment(shell, REQUIREMENTS, &target.join(ENVIRONMENT))?;
-    let moto = Moto::start(&python, &work.folder)?;
-    // In a folder of its own: the examples are checked at the same time.
-    let root = work.folder.join("applied");
+    let moto = Moto::start(&python, &workspace.folder)?;
+    // Use a separate copy, because another thread validates the examples at the same time.
+    let root = workspace.folder.join("applied");
     copy(shell, &root)?;
     thread::scope(|scope| {
         let root = &root;
         let moto = &moto;
         let applies =
-            EXAMPLES.map(|example| scope.spawn(move || apply_one(shell, work, moto, root, example)));
+            EXAMPLES.map(|example| scope.spawn(move || apply_one(shell, workspace, moto, root, example)));
         applies.into_iter().map(|apply| apply.join().expect("apply thread panicked")).collect()
     })
 }
 
-fn apply_one(shell: &Shell, work: &Workspace, moto: &Moto, root: &Path, example: &str) -> Result<Outcome> {
+fn apply_one(
+    shell: &Shell,
+    workspace: &Workspace,
+    moto: &Moto,
+    root: &Path,
+    example: &str,
+) -> Result<Outcome> {
     let began = Instant::now();
     let folder = root.join(example);
     write(&folder.join("moto_override.tf"), PROVIDER)?;
@@ -68,7 +74,7 @@ fn apply_one(shell: &Shell, work: &Workspace, moto: &Moto, root: &Path, example:
     write(&release, "a release")?;
 
     let terraform = |args: &[&str]| {
-        let mut command = work.terraform.command(&folder);
+        let mut command = workspace.terraform.command(&folder);
         command.env("TF_VAR_package", &package).env("TF_VAR_release", &release).envs(VARIABLES);
         command.env("HTTP_PROXY", &moto.url).env("HTTPS_PROXY", &moto.url);
         command.env_remove("NO_PROXY").env_remove("no_proxy");
@@ -79,22 +85,25 @@ fn apply_one(shell: &Shell, work: &Workspace, moto: &Moto, root: &Path, example:
         shell.run(command)
     };
     for args in [&["init"][..], &["apply", "-auto-approve"]] {
-        let ran = terraform(args)?;
-        if !ran.succeeded {
+        let result = terraform(args)?;
+        if !result.succeeded {
             return Ok(Outcome::Failed(format!(
                 "{example}: terraform {} on moto\n{}",
                 args[0],
-                errors(&ran.unprinted_output)
+                errors(&result.unprinted_output)
             )));
         }
     }
-    let again = terraform(&["plan", "-json"])?;
-    Ok(match changes(&again.output) {
+    let second_plan = terraform(&["plan", "-json"])?;
+    Ok(match changes(&second_plan.output) {
         // moto drops a few attributes, so in-place changes are expected.
         Some(Changes { add: 0, remove: 0, .. }) => {
             Outcome::Passed(format!("{example}: applied to moto in {:.0} s", began.elapsed().as_secs_f64()))
         }
-        _ => Outcome::Failed(format!("{example}: a second apply would replace something\n{}", again.output)),
+        _ => Outcome::Failed(format!(
+            "{example}: a second apply would replace something\n{}",
+            second_plan.output
+        )),
     })
 }
 

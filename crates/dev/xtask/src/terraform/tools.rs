@@ -36,7 +36,7 @@ pub(super) struct Terraform {
 struct Version([u32; 3]);
 
 impl Terraform {
-    /// Looks for both, and installs what is missing, in `folder`.
+    /// Finds Terraform and its AWS provider. If either is missing, installs them under `folder`.
     pub(super) fn find_or_install(shell: &Shell, folder: &Path) -> Result<Self> {
         let installed = folder.join("conda");
         let on_path = find_program("terraform".as_ref());
@@ -159,7 +159,7 @@ fn find_mirror(search_dirs: &[PathBuf]) -> Result<Option<(PathBuf, Version)>> {
     Ok(found)
 }
 
-/// Providers are unpacked in `VERSION/PLATFORM`, or packed in one file for each.
+/// The newest usable provider version in a mirror. Each is either a folder `VERSION/PLATFORM`, or a zip file.
 fn newest(mirror: &Path) -> Option<Version> {
     let platform = platform();
     let entries = fs::read_dir(mirror.join(PROVIDER)).ok()?.filter_map(Result::ok);

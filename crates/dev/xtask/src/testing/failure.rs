@@ -1,6 +1,6 @@
 //! Reads a failed test's output, to decide whether it may be tried again.
 //!
-//! A busy machine can make a test miss a deadline. Other failures are never retried, because load also exposes races.
+//! Only a missed deadline is retried, because a busy machine can cause it. Any other failure under load may be a race.
 
 /// Marks a missed deadline, as an error's root cause or the start of a panic message. Matches Tokio's timeout error.
 const DEADLINE: &str = "deadline has elapsed";
@@ -21,7 +21,7 @@ pub(super) fn is_missed_deadline(output: &str) -> bool {
     {
         return false;
     }
-    // A test that runs itself in a namespace reports twice; the first report has the cause.
+    // A test that re-executes itself in a namespace prints two errors. The first error has the cause.
     let mut report = lines.iter().skip_while(|line| !is_error(line));
     match report.next() {
         None => has_panicked,
@@ -55,19 +55,19 @@ fn cause(line: &str) -> &str {
 mod tests {
     use super::*;
 
-    const WAITED: &str =
+    const TIMEOUT_OUTPUT: &str =
         "--- h1 ---\na log\nError: waited 45s until it leads\n\nCaused by:\n    deadline has elapsed\n";
     const PANIC: &str = "\nthread 'a' (7) panicked at a.rs:1:1:\n";
 
     #[test]
     fn a_missed_deadline_may_be_retried() {
         for output in [
-            WAITED,
+            TIMEOUT_OUTPUT,
             "Error: deadline has elapsed\n",
             "Error: the status\n\nCaused by:\n    0: waited\n    1: deadline has elapsed\n",
             &format!("{PANIC}deadline has elapsed: waited 30s for the keeper\n"),
             &format!("{PANIC}a leader: Elapsed(())\n"),
-            &format!("{WAITED}Error: in its own namespace the test ended with 101\n"),
+            &format!("{TIMEOUT_OUTPUT}Error: in its own namespace the test ended with 101\n"),
         ] {
             assert!(is_missed_deadline(output), "{output}");
         }
@@ -80,11 +80,11 @@ mod tests {
             "Error: the migration was run 2 times\n",
             "Error: requests failed: deadline has elapsed\n",
             "deadline has elapsed\nError: 1 is not 2\n",
-            &format!("Error: 1 is not 2\n{WAITED}"),
+            &format!("Error: 1 is not 2\n{TIMEOUT_OUTPUT}"),
             &format!("{PANIC}assertion failed: deadline has elapsed\n"),
             &format!("{PANIC}deadline has elapsed\nError: 1 is not 2\n"),
-            &format!("{PANIC}a task has failed\n{WAITED}"),
-            &format!("no retry: 3 requests failed\n{WAITED}"),
+            &format!("{PANIC}a task has failed\n{TIMEOUT_OUTPUT}"),
+            &format!("no retry: 3 requests failed\n{TIMEOUT_OUTPUT}"),
         ] {
             assert!(!is_missed_deadline(output), "{output}");
         }
@@ -92,6 +92,9 @@ mod tests {
 
     #[test]
     fn the_summary_leaves_out_the_logs() {
-        assert_eq!(summary(WAITED), "Error: waited 45s until it leads Caused by: deadline has elapsed");
+        assert_eq!(
+            summary(TIMEOUT_OUTPUT),
+            "Error: waited 45s until it leads Caused by: deadline has elapsed"
+        );
     }
 }

@@ -24,7 +24,7 @@ const START_BINARIES: [&str; 2] = ["bench", "tests"];
 /// A compiled test program.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Program {
-    /// The crate's folder, and the target if it has another name: `model`, `tests/cluster`.
+    /// The name of the crate's folder, followed by the target's name if that differs: `model`, `tests/cluster`.
     pub(crate) name: String,
     pub(crate) executable: PathBuf,
     /// The crate's folder, in which the program runs.
@@ -38,7 +38,7 @@ pub(crate) struct Program {
 /// The command that compiles a tier's crates.
 pub(crate) fn build_command(shell: &Shell, tier: &Tier) -> Command {
     let mut command = shell.cargo(["build", "--locked", "--bins", "--tests"]);
-    match only(tier) {
+    match partial_build(tier) {
         Some(changes) => {
             command.args(changes.packages().chain([features::CRATE]).flat_map(|name| ["-p", name]))
         }
@@ -47,8 +47,8 @@ pub(crate) fn build_command(shell: &Shell, tier: &Tier) -> Command {
     command
 }
 
-/// The changed crates, if a tier builds no others.
-fn only(tier: &Tier) -> Option<&Changes> {
+/// Returns the changes if only the changed crates need to be built, or `None` for the whole workspace.
+fn partial_build(tier: &Tier) -> Option<&Changes> {
     let Tier::Quick(changes) = tier else { return None };
     (!changes.packages().any(|name| START_BINARIES.contains(&name))).then_some(changes)
 }
@@ -57,9 +57,9 @@ fn only(tier: &Tier) -> Option<&Changes> {
 pub(crate) fn build(shell: &Shell, mut build: Command) -> Result<Vec<Program>> {
     let errors = if shell.verbose() { Stdio::inherit() } else { Stdio::piped() };
     build.arg("--message-format=json-render-diagnostics").stderr(errors);
-    let what = describe(&build);
-    let output = shell.compiling(|| build.output()).with_context(|| format!("start {what}"))?;
-    ensure!(output.status.success(), "{what}\n{}", String::from_utf8_lossy(&output.stderr));
+    let command_line = describe(&build);
+    let output = shell.time_compile(|| build.output()).with_context(|| format!("start {command_line}"))?;
+    ensure!(output.status.success(), "{command_line}\n{}", String::from_utf8_lossy(&output.stderr));
     let mut programs = parse(&String::from_utf8_lossy(&output.stdout));
     for program in &mut programs {
         program.tests = names(&program.executable, &[])?;
@@ -81,7 +81,8 @@ fn names(executable: &Path, filter: &[&str]) -> Result<Vec<String>> {
     Ok(listed.lines().filter_map(|line| line.strip_suffix(": test")).map(str::to_owned).collect())
 }
 
-/// `--list` omits the reasons. A run that selects only ignored tests prints them, and starts none.
+/// The `#[ignore]` reason of each ignored test. `--list` omits the reasons, so this selects the tests without
+/// `--ignored`: libtest then skips each test and prints its reason.
 fn ignore_reasons(executable: &Path) -> Result<BTreeMap<String, String>> {
     let ignored = names(executable, &["--ignored"])?;
     if ignored.is_empty() {
@@ -145,7 +146,7 @@ fn parse(messages: &str) -> Vec<Program> {
 #[cfg(test)]
 impl Program {
     /// A program that was never built.
-    pub(crate) fn of(name: &str, folder: &Path, tests: &[&str]) -> Self {
+    pub(crate) fn fake(name: &str, folder: &Path, tests: &[&str]) -> Self {
         let tests = tests.iter().map(|&test| test.to_owned()).collect();
         Self {
             name: name.into(),

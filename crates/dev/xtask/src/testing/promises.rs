@@ -12,17 +12,17 @@ const FILE: &str = "tests/promises.toml";
 const PAGE: &str = "docs/ARCHITECTURE.md";
 
 /// Prefixes of [test ids](Test::id), by promise.
-type Listed = BTreeMap<String, Vec<String>>;
+type PromiseTests = BTreeMap<String, Vec<String>>;
 
 pub(super) fn check(root: &Path, tests: &[Test]) -> Result<Vec<Problem>> {
     let read = |path| fs::read_to_string(root.join(path)).with_context(|| format!("read {path}"));
     let listed = toml::from_str(&read(FILE)?).with_context(|| format!("parse {FILE}"))?;
     let standard = tests.iter().filter(|test| test.group() == Group::Standard);
     let ids: Vec<String> = standard.map(Test::id).collect();
-    Ok(problems(&listed, &read(PAGE)?, &ids).into_iter().map(|text| Problem::of(FILE, text)).collect())
+    Ok(problems(&listed, &read(PAGE)?, &ids).into_iter().map(|text| Problem::in_file(FILE, text)).collect())
 }
 
-fn problems(listed: &Listed, page: &str, ids: &[String]) -> Vec<String> {
+fn problems(listed: &PromiseTests, page: &str, ids: &[String]) -> Vec<String> {
     let mut problems = Vec::new();
     for prefix in listed.values().flatten() {
         if !ids.iter().any(|id| id.starts_with(prefix)) {

@@ -24,10 +24,10 @@ use crate::{
     verify::{Run, StepResult, Tier},
 };
 
-/// Tests beyond the number of cores: cluster tests spend most of their time waiting.
+/// How many more tests than cores run at once. Cluster tests spend most of their time waiting.
 const EXTRA_JOBS: usize = 2;
 const TIME_LIMIT: Duration = Duration::from_secs(15 * 60);
-/// More missed deadlines than this are not explained by a busy machine.
+/// If more tests than this miss a deadline, none is retried: a busy machine does not explain so many.
 const MAX_RETRIES: usize = 12;
 const SLOWEST_SHOWN: usize = 10;
 const OUTPUT_LINES_SHOWN: usize = 400;
@@ -203,7 +203,7 @@ impl Runner {
         command.args(self.wrapper).arg(&program.executable);
         command.args(["--exact", name, "--include-ignored", "--nocapture", "--format", "terse"]);
         command.current_dir(&program.folder).env("CARGO_MANIFEST_DIR", &program.folder).stdin(Stdio::null());
-        // The programs are built already. With this variable, each test would ask Cargo again.
+        // The binaries are already built. If `CARGO` were set, each test would run Cargo to build them again.
         command.env_remove("CARGO");
         // This machine's Nix and proxies must not change a result.
         for (name, _) in env::vars_os() {

@@ -1,6 +1,6 @@
 //! Finds the tests in the source files, to compare them with those that were built.
 //!
-//! A test behind a feature, or in a file that no `mod` names, is otherwise never run and never missed.
+//! Otherwise a test behind a feature, or in a file that no `mod` names, would silently never run.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -15,7 +15,7 @@ use crate::{
 /// The tests that one step runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Suite {
-    /// All that no other suite has: they need only Rust.
+    /// All tests outside the other suites. They need only Rust.
     Default,
     Nix,
     Aws,
@@ -45,7 +45,7 @@ impl Suite {
 }
 
 /// The tests of a suite that are in none of these programs.
-pub(crate) fn not_built(
+pub(crate) fn unbuilt_tests(
     root: &Path,
     suite: Suite,
     programs: &[Program],
@@ -64,7 +64,7 @@ fn missing<'t>(
     sources: impl Iterator<Item = (&'t Path, &'t str)>,
     programs: &[Program],
 ) -> Vec<Problem> {
-    // Modules of one crate can have tests of the same name, so each built test accounts for one in the sources.
+    // Modules of one crate can have tests of the same name, so match each built test with only one test in the sources.
     let mut built: BTreeMap<&str, Vec<&Path>> = BTreeMap::new();
     for program in programs {
         for name in &program.tests {
@@ -118,8 +118,8 @@ mod tests {
         let text = "#[test]\nfn one() {}\nfn helper() {}\n  #[tokio::test]\n  #[should_panic]\n  async fn two() {}\n";
         let sources = [(Path::new("crates/a/src/x.rs"), text), (Path::new("crates/a/src/y.rs"), text)];
         let programs = [
-            Program::of("a", "/r/crates/a".as_ref(), &["x::one", "x::two", "y::one"]),
-            Program::of("b", "/r/crates/b".as_ref(), &["y::two"]),
+            Program::fake("a", "/r/crates/a".as_ref(), &["x::one", "x::two", "y::one"]),
+            Program::fake("b", "/r/crates/b".as_ref(), &["y::two"]),
         ];
         let found = missing("/r".as_ref(), sources.into_iter(), &programs);
         let [only] = &found[..] else { panic!("{found:?}") };

@@ -20,7 +20,8 @@ const WORKSPACE_FILES: [&str; 2] = ["Cargo.toml", "Cargo.lock"];
 const CLUSTER_TESTS: &str = "tests/tests/cluster";
 const LANDING_WINDOW_SECS: u64 = 4 * 60 * 60;
 
-/// A fresh clone does not know which commit CI last checked, so the last few hours of commits count as new.
+/// The commit that `--landing` compares with. A fresh clone does not know which commit CI last checked, so the last few
+/// hours of commits count as new.
 pub(super) fn landing_base(shell: &Shell) -> Result<String> {
     let time = shell.git(["log", "-1", "--no-show-signature", "--format=%ct"])?;
     let time: u64 = time.trim_end().parse().context("read the time of HEAD")?;
@@ -86,7 +87,8 @@ impl Changes {
         self.crates.values().any(|folder| path.starts_with(folder))
     }
 
-    /// Whether a test is of a changed crate. Cluster tests take minutes together, so only those of changed files count.
+    /// Whether `--quick` runs a test, because its crate has changed. The cluster tests take minutes in total, so they
+    /// run only if their own module has changed.
     pub(crate) fn selects(&self, test: &Test) -> bool {
         if test.program.name != CLUSTER {
             let folder = test.program.folder.strip_prefix(&self.root);
@@ -120,7 +122,7 @@ mod tests {
         let changes = Changes::new("/r".as_ref(), files.into_iter(), crates);
         assert_eq!(changes.packages().collect::<Vec<_>>(), ["api", "nixstore", "tests"]);
         let selects = |program, folder: &str, name| {
-            changes.selects(&Test { program: &Program::of(program, folder.as_ref(), &[]), name })
+            changes.selects(&Test { program: &Program::fake(program, folder.as_ref(), &[]), name })
         };
         assert!(selects("api", "/r/crates/api", "a") && !selects("cli/it", "/r/crates/cli", "a"));
         assert!(

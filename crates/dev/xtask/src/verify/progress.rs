@@ -16,9 +16,9 @@ pub(super) const FILE: &str = "progress.json";
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Progress {
-    /// The commits at which steps ran. With several, no one of them has passed everything.
+    /// The commits at which steps ran. If there are several, no single commit has passed all steps.
     pub(super) commits: BTreeSet<String>,
-    /// The open steps, with the ids of their failed tests. Without ids, the whole step is open.
+    /// The steps that have not passed, with the ids of their failed tests. An empty list repeats the whole step.
     pub(super) open: BTreeMap<String, Vec<String>>,
 }
 

@@ -30,13 +30,13 @@ pub(crate) struct Problem {
 
 impl Problem {
     /// A problem with a whole file.
-    pub(crate) fn of(file: impl Into<PathBuf>, text: impl Into<String>) -> Self {
+    pub(crate) fn in_file(file: impl Into<PathBuf>, text: impl Into<String>) -> Self {
         Self { file: file.into(), line: None, text: text.into() }
     }
 
     /// A problem on one line, counted from 1.
     pub(crate) fn at(file: impl Into<PathBuf>, line: usize, text: impl Into<String>) -> Self {
-        Self { line: Some(line), ..Self::of(file, text) }
+        Self { line: Some(line), ..Self::in_file(file, text) }
     }
 }
 
@@ -51,11 +51,11 @@ impl fmt::Display for Problem {
 }
 
 impl From<CommandResult> for StepResult {
-    fn from(ran: CommandResult) -> Self {
-        if ran.succeeded {
+    fn from(result: CommandResult) -> Self {
+        if result.succeeded {
             Self::Passed { notes: Vec::new() }
         } else {
-            Self::Failed { report: ran.unprinted_output }
+            Self::Failed { report: result.unprinted_output }
         }
     }
 }
@@ -95,7 +95,7 @@ mod tests {
 
     #[test]
     fn problems_are_reported_in_file_order() {
-        let problems = vec![Problem::at("b.rs", 3, "bad"), Problem::of("a.rs", "long")];
+        let problems = vec![Problem::at("b.rs", 3, "bad"), Problem::in_file("a.rs", "long")];
         let StepResult::Failed { report } = StepResult::from_problems(problems) else {
             panic!("expected a failure")
         };

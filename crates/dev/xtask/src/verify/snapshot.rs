@@ -55,7 +55,7 @@ fn lock(folder: &Path) -> Result<File> {
     }
 }
 
-/// Unchanged files keep their times, so Cargo rebuilds only what the new commit changes.
+/// Checks out `commit` in `copy`. Unchanged files keep their modification times, so Cargo rebuilds only what changed.
 fn check_out(shell: &Shell, repository: &Path, commit: &str, copy: &Path) -> Result<()> {
     fs::create_dir_all(copy).with_context(|| format!("create {}", copy.display()))?;
     let repository = repository.to_string_lossy();
@@ -66,7 +66,8 @@ fn check_out(shell: &Shell, repository: &Path, commit: &str, copy: &Path) -> Res
 }
 
 fn git(shell: &Shell, folder: &Path, arguments: &[&str]) -> Result<String> {
-    // A forced checkout must never reach the user's repository: as a parent folder, or by the variables of a git hook.
+    // A forced checkout must never affect the user's repository. Keep git from finding that repository in a parent
+    // folder, or through the environment variables of a git hook.
     let mut command = Command::new("git");
     command
         .args(["--git-dir=.git", "--work-tree=."])

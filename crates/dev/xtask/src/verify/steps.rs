@@ -19,14 +19,15 @@ pub(super) struct Step {
     pub(super) run: fn(&Shell, &Run) -> Result<StepResult>,
 }
 
-/// The smallest tier that has a step.
+/// The smallest tier of `cargo verify` that runs a step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum When {
     Quick,
     Default,
-    /// Every landing. It needs more than Rust.
+    /// Every CI run (`--landing`). The step needs tools besides Rust.
     Landing,
-    /// Landings that have this share, or that change a matching file.
+    /// The slow steps are split into numbered shares. CI runs this step if the commit's hash selects its `share`, or if
+    /// a changed file matches `paths`.
     Slow {
         share: u8,
         /// The expected time on two cores, with the step's own builds.

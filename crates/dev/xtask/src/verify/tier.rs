@@ -1,4 +1,4 @@
-//! The tiers of `cargo verify`. The slow steps are split into shares, and CI (`--landing`) runs one for each commit.
+//! The tiers of `cargo verify`. The slow steps are split into shares, and CI (`--landing`) runs one share per commit.
 
 use std::{fmt, str::FromStr};
 
@@ -16,7 +16,8 @@ pub(crate) enum Tier {
     Quick(Changes),
     /// The steps that need only Rust, without the slow ones.
     Default,
-    /// CI's steps after `cargo test`. Of the slow steps, it has one share and those of the changed files.
+    /// CI's steps after `cargo test`. They include one share of the slow steps, and the slow steps that the changed
+    /// files affect.
     Landing(Share, Changes),
     All,
 }

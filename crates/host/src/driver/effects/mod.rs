@@ -26,11 +26,13 @@ const LISTENERS_TIMEOUT: Duration = Duration::from_millis(500);
 /// Timeout for one attempt to stage a release.
 const STAGE_TIMEOUT: Duration = Duration::from_secs(1800);
 
-/// More than a report holds, so that an error's message is found above a long stack.
+/// How much output to read after a failure. This is more than a report holds, so that the error message can be found
+/// above a long stack trace.
 const TAIL_READ_BYTES: usize = 256 << 10;
 
 impl World {
-    /// Performs an effect that has a ticket. The driver handles the others itself.
+    /// Performs an effect that has a ticket, the id that pairs it with its result event. Returns `None` for other
+    /// effects, which the driver handles itself.
     pub(super) async fn perform(&self, effect: Effect) -> Option<Event> {
         Some(match effect {
             Effect::Persist(_)
@@ -39,11 +41,11 @@ impl World {
             | Effect::Beside(_)
             | Effect::Only(..) => return None,
             Effect::Observe { ticket } => {
-                let result = self.keeper(Duration::ZERO, self.supervisor.observe()).await;
+                let result = self.call_keeper(Duration::ZERO, self.supervisor.observe()).await;
                 let result = result.map_err(|error| convert::supervisor_fault(&error));
                 Event::Observed { ticket, result }
             }
-            Effect::QueryStanding { ticket, age } => self.query_health(ticket, age).await,
+            Effect::QueryTargetHealth { ticket, age } => self.query_health(ticket, age).await,
             Effect::QueryStaged { ticket } => {
                 let result = with_timeout(KEEPER_TIMEOUT, "list staged releases", self.store.staged()).await;
                 Event::StagedRead { ticket, result: result.map_err(|error| convert::fault(&error)) }
@@ -65,9 +67,9 @@ impl World {
             Effect::PrestartCheck { ticket, releases, first, .. } => {
                 let mut obstacles = self.assets_obstacles(&releases).await;
                 obstacles.extend(self.balancer_obstacles(&releases).await);
-                let mut outlook = self.look_ahead(releases, first).await;
-                outlook.releases = obstacles.into_iter().chain(outlook.releases).collect();
-                Event::PrestartChecked { ticket, outlook }
+                let mut prestart = self.run_prestart_checks(releases, first).await;
+                prestart.releases = obstacles.into_iter().chain(prestart.releases).collect();
+                Event::PrestartChecked { ticket, obstacles: prestart }
             }
             Effect::Leave { ticket, next } => {
                 if let Some(next) = next {
@@ -83,15 +85,19 @@ impl World {
                 if close_socket && self.programs.holds_socket {
                     self.supervisor.close_socket().await;
                 }
-                let result = self.keeper(grace, self.supervisor.stop(fence, grace)).await;
+                let result = self.call_keeper(grace, self.supervisor.stop(fence, grace)).await;
                 Event::Stopped { ticket, result: observed(result) }
             }
             Effect::VerifyAndStart { ticket, fence, release } => {
                 Event::Started { ticket, result: self.launch(fence, &release, Purpose::Serve).await }
             }
-            Effect::KeepRunning { ticket, fence, keep } => {
-                let result = self.keeper(Duration::ZERO, self.supervisor.keep_running(fence, keep)).await;
-                Event::Kept { ticket, result: result.map(drop).map_err(|error| convert::denied(&error)) }
+            Effect::KeepRunning { ticket, fence, auto_restart: keep } => {
+                let result =
+                    self.call_keeper(Duration::ZERO, self.supervisor.keep_running(fence, keep)).await;
+                Event::KeepRunningSet {
+                    ticket,
+                    result: result.map(drop).map_err(|error| convert::denied(&error)),
+                }
             }
             Effect::Probe { ticket } => Event::Probed { ticket, result: self.probe().await },
             Effect::Migrate { ticket, fence, release, step } => Event::MigrateCalled {
@@ -99,12 +105,12 @@ impl World {
                 result: self.launch(fence, &release, Purpose::Task(step)).await,
             },
             Effect::StopMigration { ticket, fence, grace } => {
-                let result = self.keeper(grace, self.supervisor.stop_migration(fence, grace)).await;
+                let result = self.call_keeper(grace, self.supervisor.stop_migration(fence, grace)).await;
                 Event::MigrationStopped { ticket, result: observed(result) }
             }
             Effect::ReadTail { ticket, fence, migration } => {
                 let result = self
-                    .keeper(Duration::ZERO, self.supervisor.tail(fence, migration, TAIL_READ_BYTES))
+                    .call_keeper(Duration::ZERO, self.supervisor.tail(fence, migration, TAIL_READ_BYTES))
                     .await;
                 let result = result.map(|tail| crate::instances::reported_tail(&tail, &self.mask()));
                 Event::TailRead { ticket, result: result.map_err(|error| convert::supervisor_fault(&error)) }
@@ -115,17 +121,18 @@ impl World {
     async fn check_balancer(&self) -> Result<(), Fault> {
         let Some((balancer, target)) = &self.balancer else { return Ok(()) };
         let checked = with_timeout(timeout_of(&**balancer), "check the target", balancer.check(target)).await;
-        self.site.is_balancer_usable.store(checked.is_ok(), Ordering::Relaxed);
+        self.context.is_balancer_usable.store(checked.is_ok(), Ordering::Relaxed);
         checked.map_err(|fault| Fault {
             attempted: format!("the balancer cannot be used: {}", fault.attempted),
             ..fault
         })
     }
 
-    /// Checks the balancer too, so that no host is changed unless every host can be drained and readmitted (P9).
+    /// Stages the release and checks the balancer, so that no host is changed unless every host can be drained and
+    /// readmitted (promise P9).
     async fn stage_with_preflight(&self, release: &Release) -> Result<(), Fault> {
         if release.is_uploaded() {
-            // Until it is staged, an upload is lost when the agent restarts or its offer expires (P11).
+            // Stage an upload first. Until then, it is lost if the agent restarts or the upload expires (promise P11).
             self.stage(release).await?;
             return self.check_balancer().await;
         }
@@ -133,9 +140,10 @@ impl World {
         self.stage(release).await
     }
 
-    /// Keeps a restarted agent from reporting an upload as staged that was still waiting for the balancer.
+    /// Repeats the balancer check for uploads that are not yet reported as staged. An upload is staged before that
+    /// check, so a restarted agent would otherwise report it as staged although the check never passed.
     async fn balancer_obstacles(&self, releases: &[Release]) -> Vec<(ReleaseId, String)> {
-        let assignment = self.site.assignments.borrow().clone();
+        let assignment = self.context.assignments.borrow().clone();
         let assigned = self.definitions.service.as_ref().and_then(|name| assignment.services.get(name));
         let is_waiting = |release: &&Release| {
             release.is_uploaded()
@@ -143,7 +151,7 @@ impl World {
                 && assigned.is_some_and(|it| it.stage.contains(release) && !it.staged.contains(&release.id))
         };
         let waiting: Vec<&Release> = releases.iter().filter(is_waiting).collect();
-        if waiting.is_empty() || self.site.is_balancer_usable.load(Ordering::Relaxed) {
+        if waiting.is_empty() || self.context.is_balancer_usable.load(Ordering::Relaxed) {
             return Vec::new();
         }
         let Err(fault) = self.check_balancer().await else { return Vec::new() };
@@ -158,23 +166,23 @@ impl World {
         self.staging.end();
         result?;
         self.prepare_staged(release).await?;
-        // During a change, the host reports the release without a prestart check.
+        // Share the assets here too: during a change, the host reports a release as staged without a prestart check.
         self.share_assets(None).await;
         Ok(())
     }
 
     async fn query_health(&self, ticket: Ticket, age: Duration) -> Event {
-        let read = match &self.balancer {
+        let result = match &self.balancer {
             Some((balancer, target)) => {
                 with_timeout(timeout_of(&**balancer), "ask the balancer", balancer.health_within(target, age))
                     .await
             }
             None => Err(no_balancer()),
         };
-        match read {
-            Ok((health, age)) => Event::StandingRead { ticket, age, result: Ok(health) },
+        match result {
+            Ok((health, age)) => Event::TargetHealthRead { ticket, age, result: Ok(health) },
             Err(error) => {
-                Event::StandingRead { ticket, age: Duration::ZERO, result: Err(convert::fault(&error)) }
+                Event::TargetHealthRead { ticket, age: Duration::ZERO, result: Err(convert::fault(&error)) }
             }
         }
     }
@@ -187,55 +195,57 @@ impl World {
 
     async fn leave(&self) -> Result<Option<Duration>, ObservedFault> {
         let Some((balancer, target)) = &self.balancer else { return Err(convert::fault(&no_balancer())) };
-        let left = with_timeout(timeout_of(&**balancer), "leave the balancer", balancer.leave(target)).await;
-        left.map_err(|error| convert::fault(&error))
+        let result =
+            with_timeout(timeout_of(&**balancer), "leave the balancer", balancer.leave(target)).await;
+        result.map_err(|error| convert::fault(&error))
     }
 
     /// Health requires readiness: a service that notifies is not probed until it has reported ready.
     async fn probe(&self) -> Result<(), ProbeError> {
-        let seen = match self.notifies() || self.definitions.checks_differ() {
-            true => Some(self.keeper(Duration::ZERO, self.supervisor.observe()).await),
+        let observation = match self.notifies() || self.definitions.checks_differ() {
+            true => Some(self.call_keeper(Duration::ZERO, self.supervisor.observe()).await),
             false => None,
         };
-        let seen = seen.transpose().map_err(|error| ProbeError::NotRun(Chain(&error).to_string()))?;
-        let seen = seen.as_ref().map(|seen| seen.of(self.site.side));
-        let running = seen
-            .and_then(|seen| self.definitions.running(seen, &self.selected))
+        let observation =
+            observation.transpose().map_err(|error| ProbeError::NotRun(Chain(&error).to_string()))?;
+        let observation = observation.as_ref().map(|observation| observation.side(self.context.side));
+        let running = observation
+            .and_then(|observation| self.definitions.running(observation, &self.selected))
             .or_else(|| self.definitions.front());
         let readiness =
             running.as_ref().and_then(|(_, definition)| definition.readiness).unwrap_or(self.readiness);
         let prober = self.prober_of(running.as_ref()).map_err(ProbeError::NotRun)?;
-        if let Some(seen) = seen.filter(|_| readiness == Readiness::Notify) {
-            self.report_readiness(seen, prober.as_ref().map(|(_, spec)| spec)).await;
+        if let Some(observation) = observation.filter(|_| readiness == Readiness::Notify) {
+            self.report_readiness(observation, prober.as_ref().map(|(_, spec)| spec)).await;
             let masked = |status: &str| self.mask().excerpt(status);
             if self.selected.is_all() {
-                convert::readiness(&seen.process, masked)?;
+                convert::readiness(&observation.process, masked)?;
             } else {
                 self.selected
-                    .of(seen.processes())
-                    .try_for_each(|(_, one)| convert::readiness(one, masked))?;
+                    .of(observation.processes())
+                    .try_for_each(|(_, process)| convert::readiness(process, masked))?;
             }
         }
         let Some((prober, spec)) = &prober else { return Ok(()) };
-        self.check_responder()?;
+        self.check_foreign_listeners()?;
         let Err(failure) = prober.probe(spec, self.address).await else { return Ok(()) };
-        let mut error = convert::miss(failure, &self.mask());
+        let mut error = convert::probe_error(failure, &self.mask());
         if let ProbeError::Service(why) = &mut error
             && running.is_some_and(|(release, _)| release.id.is_image())
-            && let Ok(Some(found)) = timeout(LISTENERS_TIMEOUT, self.listens_elsewhere()).await
+            && let Ok(Some(mismatch)) = timeout(LISTENERS_TIMEOUT, self.listens_elsewhere()).await
         {
-            *why = format!("{why}; {found}");
+            *why = format!("{why}; {mismatch}");
         }
         Err(error)
     }
 
     /// Describes the first selected instance that listens, but not at its own address.
     async fn listens_elsewhere(&self) -> Option<String> {
-        let seen = self.supervisor.observe().await.ok()?;
-        let processes = self.selected.of(seen.of(self.site.side).processes());
+        let observation = self.supervisor.observe().await.ok()?;
+        let processes = self.selected.of(observation.side(self.context.side).processes());
         let instances: Vec<_> = processes
             .filter_map(|(number, process)| match process {
-                Process::Running { pid, .. } => Some((*pid, *self.site.addresses.get(number)?)),
+                Process::Running { pid, .. } => Some((*pid, *self.context.addresses.get(number)?)),
                 Process::Stopped | Process::Exited { .. } => None,
             })
             .collect();
@@ -244,16 +254,16 @@ impl World {
     }
 
     /// Sends each instance's readiness to the check responder, which cannot see `READY=1` notifications itself.
-    async fn report_readiness(&self, seen: &Observation, probe: Option<&ProbeSpec>) {
+    async fn report_readiness(&self, observation: &Observation, probe: Option<&ProbeSpec>) {
         let Some(responder) = &self.responder else { return };
-        let probe_reports = probe.is_some_and(crate::responder::is_reported);
-        for (number, process) in self.selected.of(seen.processes()) {
+        let probe_reports = probe.is_some_and(crate::responder::is_agent_probe);
+        for (number, process) in self.selected.of(observation.processes()) {
             let port = crate::instances::address_of(self.address, number).port();
             match convert::readiness(process, str::to_owned) {
                 Err(ProbeError::Service(_)) => {
-                    responder.probed(port, Some("it has not sent READY=1".into())).await;
+                    responder.report_probe(port, Some("it has not sent READY=1".into())).await;
                 }
-                Ok(()) if !probe_reports => responder.probed(port, None).await,
+                Ok(()) if !probe_reports => responder.report_probe(port, None).await,
                 Ok(()) | Err(_) => (),
             }
         }
@@ -273,24 +283,24 @@ impl World {
                 None => self.store.verify(&release.id).await,
             }?;
             if migrate {
-                let checked = self.site.release_variables.check_schema(release, &root);
+                let checked = self.context.release_variables.check_schema(release, &root);
                 checked.map_err(|why| Fault::new(ports::FaultKind::Permanent, "check the release", why))?;
             }
-            self.store.begin(&release.id).await.map(|()| root)
+            self.store.prepare_start(&release.id).await.map(|()| root)
         };
         let root = with_timeout(STAGE_TIMEOUT, "verify the release", verified).await;
         let root = root.map_err(|error| Denied::Fault(convert::fault(&error)))?;
         let launch = self
-            .describe(fence, release, root, purpose)
+            .prepare_launch(fence, release, root, purpose)
             .await
             .map_err(|fault| Denied::Fault(convert::fault(&fault)))?;
         if !migrate {
             self.record_foreign_listeners().await?;
         }
         let result = if migrate {
-            self.keeper(Duration::ZERO, self.supervisor.migrate(&launch)).await
+            self.call_keeper(Duration::ZERO, self.supervisor.migrate(&launch)).await
         } else {
-            self.keeper(Duration::ZERO, self.supervisor.start(&launch)).await
+            self.call_keeper(Duration::ZERO, self.supervisor.start(&launch)).await
         };
         observed(result)
     }
@@ -300,14 +310,14 @@ impl World {
         let root = with_timeout(STAGE_TIMEOUT, "verify the release", self.store.verify(&release.id)).await;
         let root = root.map_err(|error| Denied::Fault(convert::fault(&error)))?;
         let launch = self
-            .describe(fence, release, root, Purpose::Serve)
+            .prepare_launch(fence, release, root, Purpose::Serve)
             .await
             .map_err(|fault| Denied::Fault(convert::fault(&fault)))?;
-        observed(self.keeper(Duration::ZERO, self.supervisor.rescue(&launch)).await)
+        observed(self.call_keeper(Duration::ZERO, self.supervisor.rescue(&launch)).await)
     }
 
     /// Calls the keeper with a timeout.
-    pub(super) async fn keeper<T>(
+    pub(super) async fn call_keeper<T>(
         &self,
         grace: Duration,
         call: impl Future<Output = Result<T, SupervisorError>>,

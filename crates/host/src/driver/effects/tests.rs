@@ -15,7 +15,7 @@ use ports::{
 use supervisor::cgroup::CgroupError;
 
 use super::*;
-use crate::driver::{Site, StagingProgress};
+use crate::driver::{SideContext, StagingProgress};
 
 fn world(
     readiness: Readiness,
@@ -40,7 +40,7 @@ fn world(
         staging: StagingProgress::default(),
         last_checks: Arc::default(),
         preverification: Arc::default(),
-        site: Arc::new(Site::new("/".into(), "/".into(), Vec::new())),
+        context: Arc::new(SideContext::new("/".into(), "/".into(), Vec::new())),
         selected: Default::default(),
         cgroups: Err(CgroupError::Missing),
     };
@@ -57,7 +57,8 @@ async fn start(world: &World) {
         definition: None,
         secrets: None,
     };
-    let launch = world.describe(fence, &release, "/a".into(), crate::driver::Purpose::Serve).await.unwrap();
+    let launch =
+        world.prepare_launch(fence, &release, "/a".into(), crate::driver::Purpose::Serve).await.unwrap();
     world.supervisor.start(&launch).await.unwrap();
 }
 
@@ -72,14 +73,18 @@ async fn a_service_is_not_healthy_before_it_reports_ready() {
         world.probe().await,
         Err(ProbeError::Service("the service has not sent READY=1 yet".to_owned()))
     );
-    supervisor.say(false, Some("reading 3 files"));
+    supervisor.notify(false, Some("reading 3 files"));
     let expected = "the service has not sent READY=1 yet (STATUS: reading 3 files)";
     assert_eq!(world.probe().await, Err(ProbeError::Service(expected.to_owned())));
     assert_eq!(prober.calls(), [], "it is probed only once it is ready");
-    supervisor.say(true, None);
+    supervisor.notify(true, None);
     assert_eq!(world.probe().await, Ok(()));
     prober.fail(world.address, "503");
-    assert_eq!(world.probe().await, Err(ProbeError::Service("503".to_owned())), "ready is not yet healthy");
+    assert_eq!(
+        world.probe().await,
+        Err(ProbeError::Service("503".to_owned())),
+        "a ready service must also pass its probe"
+    );
 }
 
 #[tokio::test]
@@ -87,7 +92,7 @@ async fn without_a_probe_readiness_or_a_running_process_is_enough() {
     let (notifying, _, supervisor) = world(Readiness::Notify, None);
     assert!(notifying.is_probed(), "a running process is not enough");
     start(&notifying).await;
-    supervisor.say(true, None);
+    supervisor.notify(true, None);
     assert_eq!(notifying.probe().await, Ok(()));
     assert!(!world(Readiness::Up, None).0.is_probed());
 }
@@ -96,7 +101,7 @@ async fn without_a_probe_readiness_or_a_running_process_is_enough() {
 async fn unresponsive_keeper_differs_from_unready_service() {
     let (world, _, supervisor) = world(Readiness::Notify, None);
     start(&world).await;
-    supervisor.say(true, None);
+    supervisor.notify(true, None);
     supervisor.fail(1);
     let Err(ProbeError::NotRun(why)) = world.probe().await else { panic!("the service was blamed") };
     assert!(why.contains("scripted failure"), "{why}");
@@ -105,14 +110,14 @@ async fn unresponsive_keeper_differs_from_unready_service() {
 
 #[test]
 fn a_lost_notification_does_not_count_against_the_service() {
-    let process = |ready, unheard| ports::supervisor::Process::Running {
+    let process = |ready, notification_lost| ports::supervisor::Process::Running {
         release: "a".parse().unwrap(),
         fence: Fence { incarnation: Incarnation(1), revision: Revision(1) },
         pid: 7,
         restarts: 0,
         ready,
         status: None,
-        unheard,
+        readiness_unknown: notification_lost,
     };
     assert!(matches!(convert::readiness(&process(false, false), str::to_owned), Err(ProbeError::Service(_))));
     assert!(matches!(convert::readiness(&process(false, true), str::to_owned), Err(ProbeError::NotRun(_))));
@@ -168,7 +173,7 @@ async fn release_verified_during_drain_is_rechecked_if_changed() {
     };
     store.offer(&release);
     store.stage(&release, &Progress::new(|_| ())).await.unwrap();
-    let verified = || {
+    let verify_count = || {
         let calls = store.calls();
         calls.iter().filter(|call| **call == Call::Verify(release.id.clone())).count()
     };
@@ -180,15 +185,15 @@ async fn release_verified_during_drain_is_rechecked_if_changed() {
     };
     leave().await;
     tokio::task::yield_now().await;
-    assert_eq!(verified(), 1, "it is verified before the start is requested");
+    assert_eq!(verify_count(), 1, "it is verified before the start is requested");
     assert!(matches!(start(1).await, Some(Event::Started { result: Ok(_), .. })));
-    assert_eq!(verified(), 1, "a release verified during the drain is not verified again");
+    assert_eq!(verify_count(), 1, "a release verified during the drain is not verified again");
     start(2).await;
-    assert_eq!(verified(), 2, "the result is used for one start only");
+    assert_eq!(verify_count(), 2, "the result is used for one start only");
     store.tamper(&release.id);
     leave().await;
     assert!(matches!(start(3).await, Some(Event::Started { result: Err(Denied::Fault(_)), .. })));
-    assert_eq!(verified(), 4, "a failed verification is repeated");
+    assert_eq!(verify_count(), 4, "a failed verification is repeated");
 }
 
 #[tokio::test]
@@ -202,11 +207,11 @@ async fn a_status_and_the_output_of_a_probe_are_masked() {
     let (world, _, supervisor) = world(Readiness::Notify, Some((prober.clone(), spec)));
     let world = World { programs, ..world };
     start(&world).await;
-    supervisor.say(false, Some("with made-up-token"));
+    supervisor.notify(false, Some("with made-up-token"));
     assert!(
         matches!(world.probe().await, Err(ProbeError::Service(message)) if message.ends_with("with [secret])"))
     );
-    supervisor.say(true, None);
+    supervisor.notify(true, None);
     prober.fail(world.address, format!("{} made-up-token made-up", "x".repeat(200)));
     assert!(
         matches!(world.probe().await, Err(ProbeError::Service(message)) if message.ends_with(" [secret] [secret]"))

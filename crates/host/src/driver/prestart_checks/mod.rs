@@ -19,7 +19,7 @@ use tokio::time::timeout;
 
 use super::world::World;
 use crate::{
-    checks::{self, Listener, variable},
+    checks::{self, Listener, process_variable},
     metadata_firewall,
     resolved::Resolver,
 };
@@ -29,11 +29,16 @@ pub(super) const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl World {
     /// Finds the problems that are certain to make a start fail.
-    pub(super) async fn look_ahead(&self, releases: Vec<Release>, first: bool) -> PrestartResult {
-        let untried = if first { self.site.addresses.clone() } else { self.untried().await };
+    pub(super) async fn run_prestart_checks(
+        &self,
+        releases: Vec<Release>,
+        is_first_start: bool,
+    ) -> PrestartResult {
+        let new_addresses =
+            if is_first_start { self.context.addresses.clone() } else { self.new_addresses().await };
         {
-            let mut foreign = self.site.lock();
-            (foreign.first, foreign.untried) = (first, untried.clone());
+            let mut foreign = self.context.lock();
+            (foreign.is_first_start, foreign.new_addresses) = (is_first_start, new_addresses.clone());
         }
         if let Some(secrets) = &self.secrets
             && let Err(fault) = secrets.check().await
@@ -45,29 +50,30 @@ impl World {
         {
             return PrestartResult { host: Some(Chain(&fault).to_string()), ..PrestartResult::default() };
         }
-        let Ok(guard) = Arc::clone(&self.site.check_running).try_lock_owned() else {
+        let Ok(guard) = Arc::clone(&self.context.check_running).try_lock_owned() else {
             return PrestartResult::default();
         };
-        let listens = self.listens();
-        let assigned = self.site.assignments.borrow().clone();
+        let needs_port = self.needs_port();
+        let assigned = self.context.assignments.borrow().clone();
         let world = self.clone();
         let check = move || {
             let _guard = guard;
             let resolver = world.resolver();
             let Resolver { programs, directories, release_variables, .. } = &resolver;
-            // The keeper may restart the service with newer values.
-            world.masks.with(&programs.environment_files);
-            let taken = if listens {
-                foreign_listeners(&untried, first, world.site.keepers.as_deref())
+            // Mask the files' current values in output, because the keeper may restart the service with them.
+            world.masks.add_files(&programs.environment_files);
+            let taken = if needs_port {
+                foreign_listeners(&new_addresses, is_first_start, world.context.keepers.as_deref())
             } else {
                 Vec::new()
             };
-            let taken = taken.first().map(checks::taken);
+            let taken = taken.first().map(checks::port_taken_message);
             let host = checks::check_host(programs, directories).and(checks::check_directories(directories));
-            let of_release = |release: Release| {
+            let release_obstacle = |release: Release| {
                 let root = resolver.staged(&release);
-                let found = checks::check_release(&resolver, &release, &root, release.migrates);
-                // A release that completed under older agents stays usable.
+                let findings = checks::check_release(&resolver, &release, &root, release.migrates);
+                // Compare only new releases with the fleet's record, so that a release that completed under older
+                // agents stays usable.
                 let is_new = root.is_dir() && !assigned.completed.contains(&release.id);
                 let matches = || {
                     release_variables
@@ -76,9 +82,9 @@ impl World {
                 };
                 let mismatch = is_new.then(|| matches().err()).flatten();
                 let obstacle = mismatch
-                    .or(found.obstacles.into_iter().next())
+                    .or(findings.obstacles.into_iter().next())
                     .or_else(|| world.definitions.obstacle(&release))
-                    // A taken inner port must not block a restart or a rollback.
+                    // Only for new releases: a taken `EXPOSE` port must not block a restart or a rollback.
                     .or_else(|| {
                         is_new.then(|| world.definitions.exposed_port_obstacle(&release, &root)).flatten()
                     })
@@ -88,11 +94,11 @@ impl World {
             PrestartResult {
                 host: host.obstacles.into_iter().next().or(taken),
                 beside: None,
-                releases: releases.into_iter().filter_map(of_release).collect(),
+                releases: releases.into_iter().filter_map(release_obstacle).collect(),
             }
         };
         match timeout(CHECK_TIMEOUT, tokio::task::spawn_blocking(check)).await {
-            Ok(Ok(outlook)) => outlook,
+            Ok(Ok(result)) => result,
             Ok(Err(_)) | Err(_) => {
                 tracing::warn!("the prestart checks did not finish; any problem will show at the start");
                 PrestartResult::default()
@@ -100,28 +106,34 @@ impl World {
         }
     }
 
-    /// The disk reserve is for restarts and rollbacks. It covers neither a new release nor the creation of a mirror.
+    /// Blocks a new release, or one whose mirror must be created, if only the disk reserve is left. That space is set
+    /// aside for restarts and rollbacks.
     fn space_obstacle(&self, release: &Release, is_new: bool) -> Option<String> {
         let is_current = self.definitions.front().is_some_and(|(current, _)| current.id == release.id);
         if is_current || (!is_new && self.resolver().root(release).exists()) {
             return None;
         }
-        checks::needs_reserve(&self.site.directories.state)
+        checks::needs_reserve(&self.context.directories.state)
     }
 
     /// Whether a balancer, held socket or probe is known to use the service's port. Otherwise the service may not need it.
-    fn listens(&self) -> bool {
+    fn needs_port(&self) -> bool {
         let probe = self.prober.clone().map(|(_, spec)| spec).or_else(|| self.definitions.front()?.1.probe);
         let uses_port = |spec| !matches!(spec, ProbeSpec::Command { .. });
         self.balancer.is_some() || self.programs.holds_socket || probe.is_some_and(uses_port)
     }
 
     /// The addresses that the running processes were not started for, because the port changed or instances were added.
-    async fn untried(&self) -> Vec<SocketAddr> {
-        let seen = timeout(CHECK_TIMEOUT, self.supervisor.observe()).await;
-        let Ok(Ok(seen)) = seen else { return Vec::new() };
-        let Some(tried) = ports_of(seen.of(self.site.side)) else { return Vec::new() };
-        self.site.addresses.iter().copied().filter(|address| !tried.contains(&address.port())).collect()
+    async fn new_addresses(&self) -> Vec<SocketAddr> {
+        let observation = timeout(CHECK_TIMEOUT, self.supervisor.observe()).await;
+        let Ok(Ok(observation)) = observation else { return Vec::new() };
+        let Some(start_ports) = ports_of(observation.side(self.context.side)) else { return Vec::new() };
+        self.context
+            .addresses
+            .iter()
+            .copied()
+            .filter(|address| !start_ports.contains(&address.port()))
+            .collect()
     }
 
     /// Records the foreign listeners on the ports that the service is about to use.
@@ -129,64 +141,69 @@ impl World {
     /// # Errors
     /// This is the service's first start on this host, and a port is taken.
     pub(super) async fn record_foreign_listeners(&self) -> Result<(), Denied> {
-        let (first, untried) = {
-            let mut foreign = self.site.lock();
+        let (is_first_start, new_addresses) = {
+            let mut foreign = self.context.lock();
             foreign.before_start.clear();
-            (std::mem::take(&mut foreign.first), std::mem::take(&mut foreign.untried))
+            (std::mem::take(&mut foreign.is_first_start), std::mem::take(&mut foreign.new_addresses))
         };
-        if untried.is_empty() || !self.listens() {
+        if new_addresses.is_empty() || !self.needs_port() {
             return Ok(());
         }
-        let keepers = self.site.keepers.clone();
-        let found =
-            tokio::task::spawn_blocking(move || foreign_listeners(&untried, first, keepers.as_deref()))
-                .await
-                .unwrap_or_default();
-        if let Some(listener) = found.first().filter(|_| first) {
+        let keepers = self.context.keepers.clone();
+        let listeners = tokio::task::spawn_blocking(move || {
+            foreign_listeners(&new_addresses, is_first_start, keepers.as_deref())
+        })
+        .await
+        .unwrap_or_default();
+        if let Some(listener) = listeners.first().filter(|_| is_first_start) {
             return Err(Denied::Fault(ObservedFault {
                 kind: FaultKind::Permanent,
-                text: checks::taken(listener),
+                text: checks::port_taken_message(listener),
             }));
         }
-        self.site.lock().before_start = found;
+        self.context.lock().before_start = listeners;
         Ok(())
     }
 
     /// Fails if a foreign listener from before the start would answer the probe.
-    pub(super) fn check_responder(&self) -> Result<(), ProbeError> {
-        let before = self.site.lock().before_start.clone();
+    pub(super) fn check_foreign_listeners(&self) -> Result<(), ProbeError> {
+        let before = self.context.lock().before_start.clone();
         if before.is_empty() {
             return Ok(());
         }
-        let now: BTreeSet<u64> =
-            checks::listeners_at(&self.site.addresses).iter().map(|found| found.socket).collect();
-        match before.iter().find(|listener| now.contains(&listener.socket)) {
-            Some(listener) => Err(ProbeError::NotRun(checks::taken(listener))),
+        let open_sockets: BTreeSet<u64> =
+            checks::listeners_at(&self.context.addresses).iter().map(|listener| listener.socket).collect();
+        match before.iter().find(|listener| open_sockets.contains(&listener.socket)) {
+            Some(listener) => Err(ProbeError::NotRun(checks::port_taken_message(listener))),
             None => Ok(()),
         }
     }
 }
 
 /// The ports that the running processes were started for. `None` if a process is not running, or its environment is unreadable.
-fn ports_of(seen: &Observation) -> Option<BTreeSet<u16>> {
-    let of_process = |process: &Process| match process {
-        Process::Running { pid, .. } => variable(*pid, "PORT")?.parse().ok(),
+fn ports_of(observation: &Observation) -> Option<BTreeSet<u16>> {
+    let port_of = |process: &Process| match process {
+        Process::Running { pid, .. } => process_variable(*pid, "PORT")?.parse().ok(),
         Process::Stopped | Process::Exited { .. } => None,
     };
-    seen.processes().iter().map(of_process).collect()
+    observation.processes().iter().map(port_of).collect()
 }
 
 /// The listeners at these addresses that cannot belong to the service.
-fn foreign_listeners(addresses: &[SocketAddr], first: bool, keepers: Option<&Path>) -> Vec<Listener> {
-    let found = checks::listeners_at(addresses).into_iter().map(checks::with_owner);
-    let is_foreign = |found: &Listener| match &found.owner {
-        _ if found.is_passed_to_service(keepers) => false,
-        _ if first => true,
+fn foreign_listeners(
+    addresses: &[SocketAddr],
+    is_first_start: bool,
+    keepers: Option<&Path>,
+) -> Vec<Listener> {
+    let listeners = checks::listeners_at(addresses).into_iter().map(checks::with_owner);
+    let is_foreign = |listener: &Listener| match &listener.owner {
+        _ if listener.is_passed_to_service(keepers) => false,
+        _ if is_first_start => true,
         // A running service may listen on ports other than its configured one.
-        Some(owner) => variable(owner.pid, "DEPLOYINATOR_RELEASE").is_none(),
+        Some(owner) => process_variable(owner.pid, "DEPLOYINATOR_RELEASE").is_none(),
         None => false,
     };
-    found.filter(is_foreign).collect()
+    listeners.filter(is_foreign).collect()
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use ports::{
 use supervisor::cgroup::CgroupError;
 
 use super::*;
-use crate::driver::Site;
+use crate::driver::SideContext;
 use crate::driver::StagingProgress;
 
 fn release() -> Release {
@@ -52,7 +52,7 @@ async fn world(address: SocketAddr) -> World {
         staging: StagingProgress::default(),
         last_checks: Arc::default(),
         preverification: Arc::default(),
-        site: Arc::new(Site::new("/".into(), "/".into(), vec![address])),
+        context: Arc::new(SideContext::new("/".into(), "/".into(), vec![address])),
         selected: Default::default(),
         cgroups: Err(CgroupError::Missing),
     }
@@ -65,7 +65,8 @@ async fn start(world: &World) -> Result<(), Denied> {
     result.map(drop)
 }
 
-/// Dropping is not enough: a process that another test is starting may still hold a copy of the socket.
+/// Frees the listener's port. Dropping is not enough: a process that another test is starting may still hold a copy of
+/// the socket.
 fn close(listener: TcpListener) {
     socket2::Socket::from(listener).shutdown(std::net::Shutdown::Both).unwrap();
 }
@@ -74,14 +75,14 @@ fn close(listener: TcpListener) {
 async fn a_first_start_is_refused_on_a_taken_port() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let world = world(listener.local_addr().unwrap()).await;
-    let found = world.look_ahead(vec![], true).await.host.expect("missing obstacle");
-    assert!(found.contains(&format!("(pid {})", std::process::id())), "{found}");
+    let obstacle = world.run_prestart_checks(vec![], true).await.host.expect("missing obstacle");
+    assert!(obstacle.contains(&format!("(pid {})", std::process::id())), "{obstacle}");
     let Err(Denied::Fault(fault)) = start(&world).await else { panic!("expected a fault") };
-    assert_eq!((fault.kind, fault.text), (FaultKind::Permanent, found));
+    assert_eq!((fault.kind, fault.text), (FaultKind::Permanent, obstacle));
     close(listener);
-    assert_eq!(world.look_ahead(vec![], true).await, PrestartResult::default());
+    assert_eq!(world.run_prestart_checks(vec![], true).await, PrestartResult::default());
     assert_eq!(start(&world).await, Ok(()));
-    assert_eq!(world.check_responder(), Ok(()));
+    assert_eq!(world.check_foreign_listeners(), Ok(()));
 }
 
 #[tokio::test]
@@ -90,11 +91,11 @@ async fn listener_opened_after_start_is_not_a_conflict() {
     let free = listener.local_addr().unwrap();
     close(listener);
     let world = world(free).await;
-    assert_eq!(world.look_ahead(vec![], true).await, PrestartResult::default());
+    assert_eq!(world.run_prestart_checks(vec![], true).await, PrestartResult::default());
     assert_eq!(start(&world).await, Ok(()));
     let _proxy = TcpListener::bind(free).unwrap();
-    assert_eq!(world.check_responder(), Ok(()));
-    assert_eq!(world.look_ahead(vec![], false).await, PrestartResult::default());
+    assert_eq!(world.check_foreign_listeners(), Ok(()));
+    assert_eq!(world.run_prestart_checks(vec![], false).await, PrestartResult::default());
 }
 
 #[tokio::test]
@@ -102,20 +103,22 @@ async fn probe_is_ignored_while_port_owner_is_uncertain() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let world = world(listener.local_addr().unwrap()).await;
     // Simulate a change of the service's port to one that is in use.
-    world.site.lock().untried = vec![world.address];
+    world.context.lock().new_addresses = vec![world.address];
     assert_eq!(start(&world).await, Ok(()), "a rollback is attempted regardless of the checks");
-    let Err(ProbeError::NotRun(why)) = world.check_responder() else { panic!("the probe should not run") };
+    let Err(ProbeError::NotRun(why)) = world.check_foreign_listeners() else {
+        panic!("the probe should not run")
+    };
     assert!(why.contains("is taken by"), "{why}");
     close(listener);
-    assert_eq!(world.check_responder(), Ok(()));
+    assert_eq!(world.check_foreign_listeners(), Ok(()));
 }
 
 #[tokio::test]
 async fn a_hung_check_is_not_run_a_second_time() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let world = world(listener.local_addr().unwrap()).await;
-    let guard = Arc::clone(&world.site.check_running).lock_owned().await;
-    assert_eq!(world.look_ahead(vec![], true).await, PrestartResult::default());
+    let guard = Arc::clone(&world.context.check_running).lock_owned().await;
+    assert_eq!(world.run_prestart_checks(vec![], true).await, PrestartResult::default());
     drop(guard);
-    assert!(world.look_ahead(vec![], true).await.host.is_some());
+    assert!(world.run_prestart_checks(vec![], true).await.host.is_some());
 }

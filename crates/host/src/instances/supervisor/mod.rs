@@ -16,7 +16,7 @@ use ports::{
 
 use super::{
     Count, INSTANCE_VARIABLE, Selection,
-    latest::{LatestObservations, Moment},
+    latest::{LatestObservations, LogicalTime},
 };
 
 /// Runs all instances of a service. Migrations run through the first.
@@ -34,9 +34,9 @@ pub struct Supervisors<S> {
 impl<S: Supervisor> Supervisors<S> {
     /// Creates a supervisor for each possible instance. The first listens on `port`.
     pub fn new(make: impl FnMut(usize) -> S, count: Arc<Count>, port: u16) -> Self {
-        let newest = Arc::new(LatestObservations::new(count.reach()));
+        let newest = Arc::new(LatestObservations::new(count.upper_bound()));
         Self {
-            keepers: (0..count.reach()).map(make).collect(),
+            keepers: (0..count.upper_bound()).map(make).collect(),
             count,
             newest,
             selected: Selection::default(),
@@ -47,33 +47,35 @@ impl<S: Supervisor> Supervisors<S> {
     /// The same keepers, limited to `selected`.
     #[must_use]
     pub fn select(&self, selected: Selection) -> Self {
-        let (keepers, count, newest) = (self.keepers.clone(), self.count.clone(), self.newest.clone());
+        let keepers = self.keepers.clone();
+        let count = self.count.clone();
+        let newest = self.newest.clone();
         Self { keepers, count, newest, selected, port: self.port }
     }
 
     async fn observe_all(&self) -> Result<Vec<Observation>, SupervisorError> {
-        let asked = self.newest.begin_request();
-        let seen = join_all(self.keepers.iter().map(Supervisor::observe)).await;
-        self.all(asked, seen)
+        let requested_at = self.newest.begin_request();
+        let observations = join_all(self.keepers.iter().map(Supervisor::observe)).await;
+        self.record_responses(requested_at, observations)
     }
 
-    /// The observations of all keepers for a request made at `asked`, or the first error.
-    fn all(
+    /// The observations of all keepers for a request made at `requested_at`, or the first error.
+    fn record_responses(
         &self,
-        asked: Moment,
+        requested_at: LogicalTime,
         answers: Vec<Result<Observation, SupervisorError>>,
     ) -> Result<Vec<Observation>, SupervisorError> {
-        let named = |(number, answer): (usize, Result<_, SupervisorError>)| match answer {
-            Ok(answer) => Ok(self.newest.record_response(number, asked, answer)),
-            Err(error) => Err(self.named(number, error)),
+        let record = |(number, answer): (usize, Result<_, SupervisorError>)| match answer {
+            Ok(answer) => Ok(self.newest.record_response(number, requested_at, answer)),
+            Err(error) => Err(self.with_instance_number(number, error)),
         };
-        answers.into_iter().enumerate().map(named).collect()
+        answers.into_iter().enumerate().map(record).collect()
     }
 
     /// Adds the instance number to a fault, if there are several instances.
-    fn named(&self, number: usize, error: SupervisorError) -> SupervisorError {
+    fn with_instance_number(&self, number: usize, error: SupervisorError) -> SupervisorError {
         match error {
-            SupervisorError::Fault(mut fault) if 1 < self.keepers.len() => {
+            SupervisorError::Fault(mut fault) if self.keepers.len() > 1 => {
                 fault.attempted = format!("instance {number}: {}", fault.attempted);
                 SupervisorError::Fault(fault)
             }
@@ -81,16 +83,16 @@ impl<S: Supervisor> Supervisors<S> {
         }
     }
 
-    fn combined(&self, all: &[Observation]) -> Observation {
-        merge_observations(all, self.count.present())
+    fn combined(&self, observations: &[Observation]) -> Observation {
+        merge_observations(observations, self.count.current())
     }
 
-    /// The launch of one instance.
-    fn launch(&self, launch: &Launch, fence: Fence, number: usize) -> Launch {
+    /// Adapts `launch` to one instance, by setting its fence, port and number.
+    fn instance_launch(&self, launch: &Launch, fence: Fence, number: usize) -> Launch {
         let mut launch = Launch { fence, ..launch.clone() };
         let offset = u16::try_from(number).unwrap_or(u16::MAX);
         let port = self.port.saturating_add(offset);
-        if let Some(socket) = &mut launch.manner.socket {
+        if let Some(socket) = &mut launch.options.socket {
             socket.set_port(port);
         }
         if self.port != 0 {
@@ -110,7 +112,7 @@ impl<S: Supervisor> Supervisors<S> {
         &self,
         answer: Result<Observation, SupervisorError>,
     ) -> Result<Observation, SupervisorError> {
-        let first = answer.map_err(|error| self.named(0, error))?;
+        let first = answer.map_err(|error| self.with_instance_number(0, error))?;
         if self.keepers.len() == 1 {
             return Ok(first);
         }
@@ -118,13 +120,17 @@ impl<S: Supervisor> Supervisors<S> {
     }
 }
 
-/// The fence under which to start all `present` instances. Fails if the launch is stale, or conflicts with a running instance.
-fn plan(all: &[Observation], present: usize, launch: &Launch) -> Result<Fence, SupervisorError> {
-    let newest = all.iter().filter_map(|one| one.fence).max();
+/// The fence under which to start `count` instances. Fails if the launch is stale, or conflicts with a running instance.
+fn start_fence(
+    observations: &[Observation],
+    count: usize,
+    launch: &Launch,
+) -> Result<Fence, SupervisorError> {
+    let newest = observations.iter().filter_map(|observation| observation.fence).max();
     if let Some(newest) = newest.filter(|newest| launch.fence < *newest) {
         return Err(SupervisorError::Stale { offered: launch.fence, newest });
     }
-    let runs: Vec<_> = all.iter().filter_map(|one| one.process.started()).collect();
+    let runs: Vec<_> = observations.iter().filter_map(|observation| observation.process.started()).collect();
     let Some((fence, _)) = runs.first().copied() else { return Ok(launch.fence) };
     let occupied = |(fence, release): (Fence, &ReleaseId)| {
         Err(SupervisorError::Occupied { release: release.clone(), fence })
@@ -133,9 +139,9 @@ fn plan(all: &[Observation], present: usize, launch: &Launch) -> Result<Fence, S
     if let Some(other) = other {
         return occupied(*other);
     }
-    // An incomplete start under the newest fence of any keeper is completed under that fence.
-    let starts = runs.len() < present && newest == Some(fence);
-    if starts || fence == launch.fence { Ok(fence) } else { occupied((fence, &launch.release)) }
+    // If a start under the newest fence was interrupted, start the missing instances under that same fence.
+    let is_incomplete = runs.len() < count && newest == Some(fence);
+    if is_incomplete || fence == launch.fence { Ok(fence) } else { occupied((fence, &launch.release)) }
 }
 
 #[ports::async_trait]
@@ -144,36 +150,42 @@ impl<S: Supervisor> Supervisor for Supervisors<S> {
         Ok(self.combined(&self.observe_all().await?))
     }
 
-    async fn changed(&self, seen: u64) -> Result<Observation, SupervisorError> {
+    async fn changed(&self, last_change: u64) -> Result<Observation, SupervisorError> {
         loop {
-            let all = self.observe_all().await?;
-            let now = self.combined(&all);
-            if seen < now.change {
-                return Ok(now);
+            let observations = self.observe_all().await?;
+            let current = self.combined(&observations);
+            if last_change < current.change_count {
+                return Ok(current);
             }
-            let waits =
-                self.keepers.iter().zip(&all).map(|(keeper, one)| Box::pin(keeper.changed(one.change)));
+            let waits = self
+                .keepers
+                .iter()
+                .zip(&observations)
+                .map(|(keeper, observation)| Box::pin(keeper.changed(observation.change_count)));
             let (changed, number, _) = select_all(waits).await;
-            changed.map_err(|error| self.named(number, error))?;
+            changed.map_err(|error| self.with_instance_number(number, error))?;
         }
     }
 
     async fn start(&self, launch: &Launch) -> Result<Observation, SupervisorError> {
-        let seen = self.observe_all().await?;
-        if self.selected.is_all() && seen.iter().all(|one| one.process == Process::Stopped) {
-            self.count.renew().map_err(|error| {
+        let observations = self.observe_all().await?;
+        if self.selected.is_all()
+            && observations.iter().all(|observation| observation.process == Process::Stopped)
+        {
+            self.count.apply_wanted().map_err(|error| {
                 let attempted = "record the number of instances";
                 Fault::new(FaultKind::Transient, attempted, Chain(&error).to_string())
             })?;
         }
-        let present = self.count.present();
-        let keepers: Vec<_> = self.selected.of(self.keepers.iter().take(present)).collect();
-        let seen: Vec<_> = self.selected.of(seen).map(|(_, one)| one).collect();
-        let fence = plan(&seen, keepers.len(), launch)?;
+        let count = self.count.current();
+        let keepers: Vec<_> = self.selected.of(self.keepers.iter().take(count)).collect();
+        let observations: Vec<_> =
+            self.selected.of(observations).map(|(_, observation)| observation).collect();
+        let fence = start_fence(&observations, keepers.len(), launch)?;
         let starts = keepers.into_iter().map(|(number, keeper)| async move {
-            let launch = self.launch(launch, fence, number);
+            let launch = self.instance_launch(launch, fence, number);
             // An instance that already runs returns its state, unless it is being stopped.
-            keeper.start(&launch).await.map_err(|error| self.named(number, error))
+            keeper.start(&launch).await.map_err(|error| self.with_instance_number(number, error))
         });
         for started in join_all(starts).await {
             started?;
@@ -181,23 +193,27 @@ impl<S: Supervisor> Supervisor for Supervisors<S> {
         self.observe().await
     }
 
-    async fn keep_running(&self, fence: Fence, keep: bool) -> Result<Observation, SupervisorError> {
-        let asked = self.newest.begin_request();
-        let kept = self.keepers.iter().take(self.count.present()).enumerate().map(|(number, keeper)| {
-            if self.selected.contains(number) { keeper.keep_running(fence, keep) } else { keeper.observe() }
+    async fn keep_running(&self, fence: Fence, auto_restart: bool) -> Result<Observation, SupervisorError> {
+        let requested_at = self.newest.begin_request();
+        let calls = self.keepers.iter().take(self.count.current()).enumerate().map(|(number, keeper)| {
+            if self.selected.contains(number) {
+                keeper.keep_running(fence, auto_restart)
+            } else {
+                keeper.observe()
+            }
         });
-        self.all(asked, join_all(kept).await)?;
+        self.record_responses(requested_at, join_all(calls).await)?;
         self.observe().await
     }
 
     async fn stop(&self, fence: Fence, grace: Duration) -> Result<Observation, SupervisorError> {
-        let asked = self.newest.begin_request();
+        let requested_at = self.newest.begin_request();
         let stopped = self.keepers.iter().enumerate().map(|(number, keeper)| {
             if self.selected.contains(number) { keeper.stop(fence, grace) } else { keeper.observe() }
         });
-        let seen = self.all(asked, join_all(stopped).await)?;
+        let observations = self.record_responses(requested_at, join_all(stopped).await)?;
         // For a partial stop, observe again: the other instances were last observed before the grace period.
-        if self.selected.is_all() { Ok(self.combined(&seen)) } else { self.observe().await }
+        if self.selected.is_all() { Ok(self.combined(&observations)) } else { self.observe().await }
     }
 
     async fn close_socket(&self) {
@@ -206,16 +222,16 @@ impl<S: Supervisor> Supervisor for Supervisors<S> {
         join_all(closed).await;
     }
 
-    /// Starts as many instances as ran before, because a new count could not be recorded.
+    /// Starts as many instances as ran before. A new count must be recorded, and the disk may not be writable.
     async fn rescue(&self, launch: &Launch) -> Result<Observation, SupervisorError> {
-        for (number, keeper) in self.keepers.iter().enumerate().take(self.count.present()) {
-            keeper.rescue(&self.launch(launch, launch.fence, number)).await?;
+        for (number, keeper) in self.keepers.iter().enumerate().take(self.count.current()) {
+            keeper.rescue(&self.instance_launch(launch, launch.fence, number)).await?;
         }
         self.observe().await
     }
 
     async fn migrate(&self, launch: &Launch) -> Result<Observation, SupervisorError> {
-        let launch = self.launch(launch, launch.fence, 0);
+        let launch = self.instance_launch(launch, launch.fence, 0);
         let answer = self.first().migrate(&launch).await;
         self.with_others(answer).await
     }
@@ -227,22 +243,24 @@ impl<S: Supervisor> Supervisor for Supervisors<S> {
 
     /// For a service, returns the output of the instances that exited, or of all if none has.
     async fn tail(&self, fence: Fence, migration: bool, limit: usize) -> Result<String, SupervisorError> {
-        let present = self.count.present();
-        if migration || present == 1 {
+        let count = self.count.current();
+        if migration || count == 1 {
             return self.first().tail(fence, migration, limit).await;
         }
-        let seen = self.observe_all().await?;
-        let ended: Vec<usize> =
-            (0..present).filter(|number| matches!(seen[*number].process, Process::Exited { .. })).collect();
-        let of = if ended.is_empty() { (0..present).collect() } else { ended };
-        let head = |number: usize| format!("{INSTANCE_HEADING}{number} ---\n");
-        let room = (limit / of.len()).saturating_sub(head(present).len() + 1);
-        let tails = join_all(of.iter().map(|number| self.keepers[*number].tail(fence, false, room))).await;
+        let observations = self.observe_all().await?;
+        let ended: Vec<usize> = (0..count)
+            .filter(|number| matches!(observations[*number].process, Process::Exited { .. }))
+            .collect();
+        let instances = if ended.is_empty() { (0..count).collect() } else { ended };
+        let heading = |number: usize| format!("{INSTANCE_HEADING}{number} ---\n");
+        let share = (limit / instances.len()).saturating_sub(heading(count).len() + 1);
+        let tails =
+            join_all(instances.iter().map(|number| self.keepers[*number].tail(fence, false, share))).await;
         let mut text = String::new();
-        for (number, tail) in of.into_iter().zip(tails) {
-            let tail = tail.map_err(|error| self.named(number, error))?;
+        for (number, tail) in instances.into_iter().zip(tails) {
+            let tail = tail.map_err(|error| self.with_instance_number(number, error))?;
             if !tail.is_empty() {
-                text.push_str(&head(number));
+                text.push_str(&heading(number));
                 text.push_str(tail.trim_end_matches('\n'));
                 text.push('\n');
             }

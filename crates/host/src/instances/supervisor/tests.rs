@@ -28,7 +28,7 @@ impl Fixture {
     }
 
     fn pids(&self) -> Vec<Option<u32>> {
-        let pid = |keeper: &FakeSupervisor| match keeper.now().process {
+        let pid = |keeper: &FakeSupervisor| match keeper.observation().process {
             Process::Running { pid, .. } => Some(pid),
             Process::Stopped | Process::Exited { .. } => None,
         };
@@ -51,7 +51,7 @@ fn launch(revision: u64, release: &str) -> Launch {
         program: format!("/{release}/bin/serve").into(),
         environment: BTreeMap::from([("PORT".into(), "8080".into()), ("OWN".into(), "x".into())]),
         working_directory: format!("/{release}").into(),
-        manner: ExecOptions::default(),
+        options: ExecOptions::default(),
     }
 }
 
@@ -83,11 +83,14 @@ async fn each_instance_has_own_port_and_index() {
 async fn an_interrupted_start_is_resumed_and_restarts_nothing() {
     for done in 0..=3 {
         let fixture = Fixture::new();
-        let before = fixture.agent(3);
-        before.start(&launch(1, "a")).await.unwrap();
-        before.stop(fence(2), GRACE).await.unwrap();
+        let old_agent = fixture.agent(3);
+        old_agent.start(&launch(1, "a")).await.unwrap();
+        old_agent.stop(fence(2), GRACE).await.unwrap();
         for number in 0..done {
-            before.keepers[number].start(&before.launch(&launch(2, "b"), fence(2), number)).await.unwrap();
+            old_agent.keepers[number]
+                .start(&old_agent.instance_launch(&launch(2, "b"), fence(2), number))
+                .await
+                .unwrap();
         }
         let pids = fixture.pids();
         let agent = fixture.agent(3);
@@ -109,18 +112,18 @@ async fn an_interrupted_start_is_resumed_and_restarts_nothing() {
 async fn an_interrupted_stop_counts_as_running_and_is_resumed() {
     for done in 0..=3 {
         let fixture = Fixture::new();
-        let before = fixture.agent(3);
-        before.start(&launch(1, "a")).await.unwrap();
+        let old_agent = fixture.agent(3);
+        old_agent.start(&launch(1, "a")).await.unwrap();
         for number in 0..done {
-            before.keepers[number].stop(fence(2), GRACE).await.unwrap();
+            old_agent.keepers[number].stop(fence(2), GRACE).await.unwrap();
         }
         let agent = fixture.agent(3);
         let observation = agent.observe().await.unwrap();
         assert_eq!(running_release(&observation), (done < 3).then_some(("a", 1)), "after {done} of 3");
         if done > 0 && done < 3 {
             for (revision, release) in [(2, "a"), (2, "b")] {
-                let refused = agent.start(&launch(revision, release)).await.unwrap_err();
-                assert!(matches!(refused, SupervisorError::Occupied { .. }), "{refused}");
+                let error = agent.start(&launch(revision, release)).await.unwrap_err();
+                assert!(matches!(error, SupervisorError::Occupied { .. }), "{error}");
                 assert_eq!(fixture.running_count(), 3 - done, "nothing was started beside it");
             }
         }
@@ -129,7 +132,8 @@ async fn an_interrupted_stop_counts_as_running_and_is_resumed() {
     }
 }
 
-/// After a reboot one instance failed to start, and a no-op change has since raised the host's own fence.
+/// One instance is missing after a reboot, and a change that restarted nothing has since raised the host's fence. The
+/// instance must start under the older fence of the running instances.
 #[tokio::test]
 async fn missing_instance_starts_with_shared_fence() {
     let fixture = Fixture::new();
@@ -139,8 +143,8 @@ async fn missing_instance_starts_with_shared_fence() {
     assert_eq!(running_release(&agent.observe().await.unwrap()), None);
     let observation = agent.start(&launch(5, "a")).await.unwrap();
     assert_eq!((running_release(&observation), fixture.running_count()), (Some(("a", 2)), 3));
-    let other = agent.start(&launch(5, "a")).await.unwrap_err();
-    assert!(matches!(other, SupervisorError::Occupied { .. }), "all instances are running: {other}");
+    let error = agent.start(&launch(5, "a")).await.unwrap_err();
+    assert!(matches!(error, SupervisorError::Occupied { .. }), "all instances are running: {error}");
 }
 
 #[tokio::test]
@@ -148,14 +152,14 @@ async fn other_release_or_newer_fence_blocks_start() {
     let fixture = Fixture::new();
     fixture.keepers[2].start(&launch(3, "b")).await.unwrap();
     let agent = fixture.agent(3);
-    // The service was never started with three instances, so the process there is reported but not reused.
-    let refused = agent.start(&launch(4, "a")).await.unwrap_err();
+    // The third keeper runs a process that was never started as part of this service's instances. It blocks the start.
+    let error = agent.start(&launch(4, "a")).await.unwrap_err();
     assert!(
-        matches!(&refused, SupervisorError::Occupied { release, .. } if release.as_str() == "b"),
-        "{refused}"
+        matches!(&error, SupervisorError::Occupied { release, .. } if release.as_str() == "b"),
+        "{error}"
     );
-    let refused = agent.start(&launch(2, "b")).await.unwrap_err();
-    assert!(matches!(refused, SupervisorError::Stale { newest, .. } if newest == fence(3)), "{refused}");
+    let error = agent.start(&launch(2, "b")).await.unwrap_err();
+    assert!(matches!(error, SupervisorError::Stale { newest, .. } if newest == fence(3)), "{error}");
     assert_eq!(fixture.running_count(), 1);
 }
 
@@ -164,8 +168,8 @@ async fn failed_instance_leaves_start_incomplete() {
     let fixture = Fixture::new();
     fixture.keepers[2].script("/b/bin/serve", Program::Missing);
     let agent = fixture.agent(3);
-    let refused = agent.start(&launch(2, "b")).await.unwrap_err();
-    assert!(matches!(refused, SupervisorError::Exec { .. }), "{refused}");
+    let error = agent.start(&launch(2, "b")).await.unwrap_err();
+    assert!(matches!(error, SupervisorError::Exec { .. }), "{error}");
     let observation = agent.observe().await.unwrap();
     assert_eq!(observation.process, Process::Stopped);
     assert_eq!(
@@ -193,7 +197,7 @@ async fn new_count_applies_only_after_full_stop() {
         agent.keep_running(fence(1), true).await.unwrap();
         agent.start(&launch(1, "a")).await.unwrap();
         assert_eq!(fixture.pids(), pids, "{before} to {after}");
-        let change = observation.change;
+        let changes_before = observation.change_count;
         let observation = agent.stop(fence(2), GRACE).await.unwrap();
         assert_eq!(
             (observation.process, fixture.running_count()),
@@ -203,9 +207,9 @@ async fn new_count_applies_only_after_full_stop() {
         let observation = agent.start(&launch(2, "a")).await.unwrap();
         assert_eq!((running_release(&observation), fixture.running_count()), (Some(("a", 2)), after));
         assert!(
-            change < observation.change,
-            "the count of changes never falls: {change} {}",
-            observation.change
+            changes_before < observation.change_count,
+            "the count of changes never falls: {changes_before} {}",
+            observation.change_count
         );
         // The next agent finds the same state.
         assert_eq!(running_release(&fixture.agent(before).observe().await.unwrap()), Some(("a", 2)));
@@ -218,7 +222,7 @@ async fn the_exit_of_any_instance_is_reported() {
     let agent = fixture.agent(3);
     for (revision, exiting) in [(1, 0), (2, 1), (3, 2)] {
         let observation = agent.start(&launch(revision, "a")).await.unwrap();
-        let wait = agent.changed(observation.change);
+        let wait = agent.changed(observation.change_count);
         fixture.keepers[exiting].exit(Exit::Code(9));
         let changed = tokio::time::timeout(Duration::from_secs(20), wait)
             .await

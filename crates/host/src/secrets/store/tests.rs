@@ -17,12 +17,12 @@ fn batch(number: u128, values: &[(&str, &str)]) -> Values {
     [(number.into(), values.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect())].into()
 }
 
-fn assigned(version: u64, entries: &[(&str, u128)]) -> Assigned {
+fn assigned(version: u64, entries: &[(&str, u128)]) -> AssignedSecrets {
     let entry = |(name, batch): &(&str, u128)| {
         ((*name).into(), Entry { batch: (*batch).into(), by: String::new(), at: NOW })
     };
     let version = Version { id: fence(version), entries: entries.iter().map(entry).collect() };
-    Assigned { is_granted: true, versions: vec![Arc::new(version)], ..Assigned::default() }
+    AssignedSecrets { is_granted: true, versions: vec![Arc::new(version)], ..AssignedSecrets::default() }
 }
 
 fn all_text(store: &Store) -> String {
@@ -33,15 +33,15 @@ fn all_text(store: &Store) -> String {
 fn version_is_written_complete_and_verbatim() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store(dir.path().join("secrets"));
-    let odd = " a\\\n\"b\" $c `d` 'e' #f\r\n\u{feff}\\";
+    let special_chars = " a\\\n\"b\" $c `d` 'e' #f\r\n\u{feff}\\";
     let wanted = assigned(5, &[("A", 1), ("B", 2)]);
-    store.receive(batch(1, &[("A", odd)]), NOW).unwrap();
-    assert_eq!(store.assemble(&wanted, true), Held::default());
+    store.receive(batch(1, &[("A", special_chars)]), NOW).unwrap();
+    assert_eq!(store.assemble(&wanted, true), StoredSecrets::default());
     store.receive(batch(2, &[("B", "")]), NOW).unwrap();
-    assert_eq!(store.assemble(&wanted, false), Held::default());
+    assert_eq!(store.assemble(&wanted, false), StoredSecrets::default());
     assert_eq!(store.assemble(&wanted, true).versions, [fence(5)].into());
     let read = supervisor::environment::read(&[store.file(fence(5))]).unwrap();
-    assert_eq!(read, [("A".into(), odd.into()), ("B".into(), String::new())].into());
+    assert_eq!(read, [("A".into(), special_chars.into()), ("B".into(), String::new())].into());
 }
 
 #[test]
@@ -56,7 +56,7 @@ fn old_and_unclaimed_values_are_deleted() {
     store.receive(batch(3, &[("A", "refused")]), NOW).unwrap();
     store.prune(&old, Revision(5), &[].into(), NOW, &Masks::default()).unwrap();
     store.prune(&new, Revision(9), &[fence(5)].into(), NOW, &Masks::default()).unwrap();
-    assert!(store.file(fence(5)).path.exists(), "the host may have to go back");
+    assert!(store.file(fence(5)).path.exists(), "the host may have to roll back");
     store.prune(&old, Revision(6), &[].into(), NOW, &Masks::default()).unwrap();
     assert!(all_text(&store).contains("new-a"), "an outdated assignment deletes nothing");
     store.prune(&new, Revision(10), &[].into(), WallTime(NOW.0 + UNCLAIMED_MS), &Masks::default()).unwrap();

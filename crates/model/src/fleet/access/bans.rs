@@ -1,7 +1,7 @@
 //! The list of banned people, hosts and keys. The list only denies access; each host's configuration grants the roles.
 //!
-//! A ban releases no locks, because the banned host may still be working. The leader checks that a ban preserves the
-//! quorum, because this state does not include the voters.
+//! A ban releases no locks, because the banned host may still be working. The fleet state does not list the Raft
+//! voters, so it is the leader that checks that a ban preserves the quorum.
 
 use std::{fmt, str::FromStr, sync::Arc};
 
@@ -85,7 +85,7 @@ impl From<Ban> for String {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Banned {
+pub struct BanRecord {
     pub by: Operator,
     pub at: WallTime,
 }
@@ -100,19 +100,21 @@ impl Fleet {
         if self.keyring.bans.contains_key(ban) {
             return Ok(Reply::Done);
         }
-        if BANS_LIMIT <= self.keyring.bans.len() {
+        if self.keyring.bans.len() >= BANS_LIMIT {
             return Err(Rejection::TooManyBans { limit: BANS_LIMIT }.into());
         }
-        let by = self.recorded(by);
-        Arc::make_mut(&mut self.keyring).bans.insert(ban.clone(), Banned { by: by.clone(), at: writer.at });
+        let by = self.stored_operator(by);
+        Arc::make_mut(&mut self.keyring)
+            .bans
+            .insert(ban.clone(), BanRecord { by: by.clone(), at: writer.at });
         writer.emit(
             None,
             None,
             None,
-            EventKind::Asked { what: format!("{} banned", stored_text::ban_text(ban)), by },
+            EventKind::OperatorAction { action: format!("{} banned", stored_text::ban_text(ban)), by },
         );
         self.revoke_banned_approvals();
-        for name in self.services.keys().filter(|_| LEVEL_4 <= self.level).cloned().collect::<Vec<_>>() {
+        for name in self.services.keys().filter(|_| self.level >= LEVEL_4).cloned().collect::<Vec<_>>() {
             self.context(&name, writer)?.revoke_held_grants();
         }
         Ok(Reply::Done)
@@ -121,14 +123,14 @@ impl Fleet {
     pub(in crate::fleet) fn lift_ban(&mut self, ban: &Ban, by: &Operator, writer: &mut EventWriter) -> Reply {
         if self.keyring.bans.contains_key(ban) {
             Arc::make_mut(&mut self.keyring).bans.remove(ban);
-            let what = format!("ban of {} lifted", stored_text::ban_text(ban));
-            writer.emit(None, None, None, EventKind::Asked { what, by: self.recorded(by) });
+            let action = format!("ban of {} lifted", stored_text::ban_text(ban));
+            writer.emit(None, None, None, EventKind::OperatorAction { action, by: self.stored_operator(by) });
         }
         Reply::Done
     }
 
     /// Adds bans that were issued after the restored backup was taken.
-    pub fn restore_bans(&mut self, bans: impl IntoIterator<Item = Ban>, record: &Banned) {
+    pub fn restore_bans(&mut self, bans: impl IntoIterator<Item = Ban>, record: &BanRecord) {
         for ban in bans {
             Arc::make_mut(&mut self.keyring).bans.entry(ban).or_insert_with(|| record.clone());
         }

@@ -3,15 +3,15 @@
 //!
 //! The leader runs these checks before it appends to the log. Replicas trust committed entries.
 
-use crate::fleet::{Act, Caller, Command, Evidence, Fleet, Operator, Refusal, Report, Rights};
+use crate::fleet::{Caller, Command, Evidence, Fleet, Mutation, Operator, Refusal, Report, Rights};
 
 /// The first fleet level that records callers, and requires them on forwarded requests.
 const CALLERS_LEVEL: u32 = 2;
 
 impl Fleet {
     /// Returns `by` without the fields that are not stored in the state.
-    pub(in crate::fleet) fn recorded(&self, by: &Operator) -> Operator {
-        let caller = by.caller.clone().filter(|_| CALLERS_LEVEL <= self.level);
+    pub(in crate::fleet) fn stored_operator(&self, by: &Operator) -> Operator {
+        let caller = by.caller.clone().filter(|_| self.level >= CALLERS_LEVEL);
         let caller = caller.map(|caller| Box::new(Caller { ticket: None, ..*caller }));
         Operator { caller, rights: Rights::default(), ..by.clone() }
     }
@@ -22,47 +22,47 @@ impl Fleet {
     /// The command is reserved for the leader or another host, or lacks a caller. Not enforced below fleet level 2,
     /// because older agents forward requests without a caller.
     pub fn check_proposer(&self, command: &Command) -> Result<(), Refusal> {
-        self.check_readable(&command.act)?;
-        if let Act::Key(_) | Act::RequireTls { .. } = command.act {
+        self.check_readable(&command.mutation)?;
+        if let Mutation::Key(_) | Mutation::RequireTls { .. } = command.mutation {
             self.check_supports_keyring()?;
         }
         if self.level < CALLERS_LEVEL {
             return Ok(());
         }
         let proposer = command.proposer.split_once('/').map_or("", |(host, _)| host);
-        let of_host = |host: &crate::HostId| {
+        let require_host = |host: &crate::HostId| {
             if host.as_str() == proposer {
                 return Ok(());
             }
             Err(Refusal::NotNow(format!("the agent of {proposer} speaks for {host}")))
         };
-        let of_caller = |by: &Operator| {
+        let require_caller = |by: &Operator| {
             let unknown = || format!("the agent of {proposer} does not say who made the call");
             by.caller.as_ref().map(drop).ok_or_else(|| Refusal::NotNow(unknown()))
         };
-        match &command.act {
-            Act::Enrol(enrolment) => of_host(&enrolment.host),
-            Act::Ask { by, .. }
-            | Act::DrainHost { by, .. }
-            | Act::GiveWay { by, .. }
-            | Act::RequireTls { by, .. }
-            | Act::Freeze { by }
-            | Act::Thaw { by }
-            | Act::Ban { by, .. }
-            | Act::LiftBan { by, .. } => of_caller(by),
-            Act::Depart { evidence: Evidence::Removed(by), .. } => of_caller(by),
-            Act::Depart { evidence: Evidence::Terminated, .. }
-            | Act::Report { report: Report::HandedOff { .. }, .. }
-            | Act::Silent { .. }
-            | Act::Plan { .. }
-            | Act::Job { .. }
-            | Act::ParkHost { .. }
-            | Act::Outbox(_)
-            | Act::Key(_)
-            | Act::RaiseLevel { .. } => Err(Refusal::NotNow(format!(
+        match &command.mutation {
+            Mutation::Enrol(enrolment) => require_host(&enrolment.host),
+            Mutation::Request { by, .. }
+            | Mutation::DrainHost { by, .. }
+            | Mutation::MarkReplaced { by, .. }
+            | Mutation::RequireTls { by, .. }
+            | Mutation::Freeze { by }
+            | Mutation::Thaw { by }
+            | Mutation::Ban { by, .. }
+            | Mutation::LiftBan { by, .. } => require_caller(by),
+            Mutation::Depart { evidence: Evidence::Removed(by), .. } => require_caller(by),
+            Mutation::Depart { evidence: Evidence::Terminated, .. }
+            | Mutation::Report { report: Report::HandedOff { .. }, .. }
+            | Mutation::MarkSilent { .. }
+            | Mutation::Plan { .. }
+            | Mutation::Job { .. }
+            | Mutation::ParkHost { .. }
+            | Mutation::Outbox(_)
+            | Mutation::Key(_)
+            | Mutation::RaiseLevel { .. } => Err(Refusal::NotNow(format!(
                 "the agent of {proposer} does not lead, and only the leader says this"
             ))),
-            Act::Report { host, .. } => of_host(host),
+            Mutation::Report { host, .. } => require_host(host),
         }
     }
 }

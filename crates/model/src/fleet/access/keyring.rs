@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     HostId,
     fleet::{
-        Ban, Banned, EventKind, Evidence, Fleet, Operator, Refusal, Rejection, Reply, Ticket, Tickets,
+        Ban, BanRecord, EventKind, Evidence, Fleet, Operator, Refusal, Rejection, Reply, Ticket, Tickets,
         context::EventWriter,
     },
     key::{KeyId, Owner, Verified},
@@ -36,7 +36,7 @@ pub struct Keyring {
     pub tls_only: bool,
     /// People, hosts and keys that every agent refuses.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub bans: BTreeMap<Ban, Banned>,
+    pub bans: BTreeMap<Ban, BanRecord>,
     tokens: Tickets,
 }
 
@@ -67,19 +67,19 @@ impl Keyring {
     }
 
     /// The keys of a host: two while it renews its key.
-    pub fn of<'a>(&'a self, host: &'a HostId) -> impl Iterator<Item = KeyId> + 'a {
-        self.keys.iter().filter(move |(_, known)| known.owner.host() == Some(host)).map(|(key, _)| *key)
+    pub fn host_keys<'a>(&'a self, host: &'a HostId) -> impl Iterator<Item = KeyId> + 'a {
+        self.keys.iter().filter(move |(_, entry)| entry.owner.host() == Some(host)).map(|(key, _)| *key)
     }
 
     pub(in crate::fleet) fn revoke_host(&mut self, host: &HostId) {
-        self.keys.retain(|_, known| known.owner.host() != Some(host));
+        self.keys.retain(|_, entry| entry.owner.host() != Some(host));
         self.contested.remove(host);
     }
 
-    fn evict_if_full(&mut self, limit: usize, among: impl Fn(&Owner) -> bool) {
-        let keys = self.keys.iter().filter(|(_, known)| among(&known.owner));
+    fn evict_if_full(&mut self, limit: usize, in_scope: impl Fn(&Owner) -> bool) {
+        let keys = self.keys.iter().filter(|(_, entry)| in_scope(&entry.owner));
         if limit <= keys.clone().count()
-            && let Some((&oldest, _)) = keys.min_by_key(|(_, known)| known.at)
+            && let Some((&oldest, _)) = keys.min_by_key(|(_, entry)| entry.at)
         {
             self.keys.remove(&oldest);
         }
@@ -90,7 +90,7 @@ impl Fleet {
     /// Whether all agents support the keyring and signed calls.
     #[must_use]
     pub fn supports_keyring(&self) -> bool {
-        KEYRING_LEVEL <= self.level
+        self.level >= KEYRING_LEVEL
     }
 
     /// Forces every key to be verified again, because a backup may contain keys that have since been revoked.
@@ -106,19 +106,24 @@ impl Fleet {
     /// The key has another owner, the token was already used, or the host is terminated or already has a key.
     pub fn check_key(&self, key: KeyId, verified: &Verified, token: Option<&Ticket>) -> Result<(), Refusal> {
         let Verified { owner, at } = verified;
-        let known = self.keyring.keys.get(&key).filter(|known| known.is_valid(*at)).map(|known| &known.owner);
+        let existing = self
+            .keyring
+            .keys
+            .get(&key)
+            .filter(|existing| existing.is_valid(*at))
+            .map(|existing| &existing.owner);
         // A proof can name any key, and the forwarding agent may lie about who presented it.
-        if known.is_some_and(|known| known.origin() != owner.origin()) {
+        if existing.is_some_and(|existing| existing.origin() != owner.origin()) {
             return Err(Rejection::KeyHasOwner { key }.into());
         }
         token.map_or(Ok(()), |token| self.keyring.tokens.check("token", token))?;
         let Some(host) = owner.host() else { return Ok(()) };
         match self.hosts.get(host).map(|record| &record.departed) {
             Some(Some(Evidence::Terminated)) => Err(Refusal::Terminated { host: host.clone() }),
-            Some(None) if known.is_none() && self.keyring.of(host).next().is_some() => {
+            Some(None) if existing.is_none() && self.keyring.host_keys(host).next().is_some() => {
                 Err(Refusal::SecondKey { host: host.clone() })
             }
-            // Allow a second key before enrolment, because `hosts remove` could not revoke the first one yet.
+            // Allow a second key if the host is not enrolled, because `hosts remove` cannot revoke such a host's key.
             _ => Ok(()),
         }
     }
@@ -147,8 +152,8 @@ impl Fleet {
     fn trust(&mut self, key: KeyId, verified: &Verified, token: Option<&Ticket>) {
         let keyring = Arc::make_mut(&mut self.keyring);
         let is_present = |host| self.hosts.get(&host).is_some_and(|record| record.departed.is_none());
-        keyring.keys.retain(|_, known| {
-            known.is_recent(verified.at) || known.owner.host().cloned().is_some_and(is_present)
+        keyring.keys.retain(|_, entry| {
+            entry.is_recent(verified.at) || entry.owner.host().cloned().is_some_and(is_present)
         });
         match verified.owner.host() {
             _ if keyring.keys.contains_key(&key) => (),
@@ -160,18 +165,18 @@ impl Fleet {
         }
         keyring.keys.insert(key, verified.clone());
         if let Some(token) = token {
-            keyring.tokens.take(token.clone());
+            keyring.tokens.mark_used(token.clone());
         }
     }
 
     fn renew(&mut self, old: KeyId, new: KeyId) -> Result<(), Refusal> {
         let refused = || Refusal::Rejected(Rejection::KeyNotRenewable { old, new });
-        let known = self.keyring.keys.get(&old).cloned().ok_or_else(refused)?;
-        let is_free = self.keyring.keys.get(&new).is_none_or(|other| other.owner == known.owner);
-        let host = known.owner.host().filter(|_| is_free).ok_or_else(refused)?;
+        let entry = self.keyring.keys.get(&old).cloned().ok_or_else(refused)?;
+        let is_free = self.keyring.keys.get(&new).is_none_or(|other| other.owner == entry.owner);
+        let host = entry.owner.host().filter(|_| is_free).ok_or_else(refused)?;
         let keyring = Arc::make_mut(&mut self.keyring);
         keyring.revoke_host(host);
-        keyring.keys.extend([(old, known.clone()), (new, known)]);
+        keyring.keys.extend([(old, entry.clone()), (new, entry)]);
         Ok(())
     }
 
@@ -184,8 +189,8 @@ impl Fleet {
         self.check_supports_keyring()?;
         if self.keyring.tls_only != required {
             Arc::make_mut(&mut self.keyring).tls_only = required;
-            let what = if required { "require TLS" } else { "allow plaintext again" }.into();
-            writer.emit(None, None, None, EventKind::Asked { what, by: self.recorded(by) });
+            let action = if required { "require TLS" } else { "allow plaintext again" }.into();
+            writer.emit(None, None, None, EventKind::OperatorAction { action, by: self.stored_operator(by) });
         }
         Ok(Reply::Done)
     }

@@ -12,17 +12,17 @@ use crate::{
         Caller, EventKind, Fleet, Operator, Refusal, Rejection, Reply, Report, Service,
         context::ServiceContext,
     },
-    signature::{PEOPLE_LIMIT, Signature},
+    signature::{MAX_REQUIRED_SIGNERS, Signature},
 };
 
 /// The first fleet level at which the log may contain signatures.
 pub(in crate::fleet) const SIGNATURES_LEVEL: u32 = 2;
 /// The maximum number of signatures per release.
-pub const SIGNATURES_KEPT: usize = 3 * PEOPLE_LIMIT;
+pub const SIGNATURES_KEPT: usize = 3 * MAX_REQUIRED_SIGNERS;
 
 /// A signature and its submitter.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Submitted {
+pub struct Submission {
     pub signature: Signature,
     pub caller: Option<Box<Caller>>,
     /// The host whose agent proposed the signature.
@@ -30,7 +30,8 @@ pub struct Submitted {
 }
 
 impl Fleet {
-    /// Drops missing-signature errors of obsolete releases. Few errors are kept, and the planner needs the current one.
+    /// Drops missing-signature errors of obsolete releases. Only a few staging errors are kept per host, and old ones
+    /// must not crowd out the error of the wanted release, which the planner needs.
     pub(in crate::fleet) fn prune_signature_errors(
         &mut self,
         host: &HostId,
@@ -40,11 +41,11 @@ impl Fleet {
         if self.level < SIGNATURES_LEVEL || !matches!(report, Report::NotStaged { .. }) {
             return;
         }
-        if let Some(wanted) = self.services.get(service).map(Service::wanted)
+        if let Some(wanted) = self.services.get(service).map(Service::wanted_releases)
             && let Some(record) = self.hosts.get_mut(host).filter(|record| record.departed.is_none())
-            && let Some(here) = Arc::make_mut(record).services.get_mut(service)
+            && let Some(host_service) = Arc::make_mut(record).services.get_mut(service)
         {
-            here.stage_trouble.retain(|id, reason| {
+            host_service.staging_errors.retain(|id, reason| {
                 crate::signature::shortfall(reason).is_none()
                     || wanted.iter().any(|release| release.id == *id)
             });
@@ -71,31 +72,34 @@ impl ServiceContext<'_> {
             return Err(Rejection::NothingToSign { release: release.clone() }.into());
         }
         self.service.signatures.retain(|id, _| in_use.contains(id));
-        let kept = Arc::make_mut(self.service.signatures.entry(release.clone()).or_default());
+        let submissions = Arc::make_mut(self.service.signatures.entry(release.clone()).or_default());
         let agent = proposer.split('/').next().unwrap_or_default().to_owned();
-        let new = Submitted { signature: signature.clone(), caller: by.caller.clone(), agent };
-        if kept.contains(&new) {
+        let new = Submission { signature: signature.clone(), caller: by.caller.clone(), agent };
+        if submissions.contains(&new) {
             return Ok(Reply::Done);
         }
-        kept.push(new);
-        evict_if_full(kept);
-        let what = format!("signature added to {release}");
-        self.emit(self.rollout_with(release), None, EventKind::Asked { what, by: by.clone() });
+        submissions.push(new);
+        evict_if_full(submissions);
+        let action = format!("signature added to {release}");
+        self.emit(self.rollout_with(release), None, EventKind::OperatorAction { action, by: by.clone() });
         Ok(Reply::Done)
     }
 }
 
 /// Evicts the oldest signature of the submitter that has the most. The fleet cannot tell which signatures are valid.
-fn evict_if_full(kept: &mut Vec<Submitted>) {
-    if kept.len() <= SIGNATURES_KEPT {
+fn evict_if_full(submissions: &mut Vec<Submission>) {
+    if submissions.len() <= SIGNATURES_KEPT {
         return;
     }
-    let share = |one: &Submitted| -> usize {
-        kept.iter()
-            .map(|other| usize::from(other.caller == one.caller) + usize::from(other.agent == one.agent))
+    let share = |submission: &Submission| -> usize {
+        submissions
+            .iter()
+            .map(|other| {
+                usize::from(other.caller == submission.caller) + usize::from(other.agent == submission.agent)
+            })
             .sum()
     };
-    if let Some(at) = (0..kept.len()).max_by_key(|at| (share(&kept[*at]), Reverse(*at))) {
-        kept.remove(at);
+    if let Some(at) = (0..submissions.len()).max_by_key(|at| (share(&submissions[*at]), Reverse(*at))) {
+        submissions.remove(at);
     }
 }

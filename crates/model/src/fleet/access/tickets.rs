@@ -18,17 +18,19 @@ const TICKETS_KEPT: usize = 1024;
 /// Uniquely identifies a signed call or a token. Both fields are signed.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Ticket {
-    /// The expiry time.
-    pub ends: WallTime,
+    #[serde(rename = "ends")]
+    pub expires_at: WallTime,
     /// A nonce chosen by the signer.
-    pub number: String,
+    #[serde(rename = "number")]
+    pub nonce: String,
 }
 
 /// The tickets that were used.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Tickets {
     used: BTreeSet<Ticket>,
-    forgotten: WallTime,
+    #[serde(rename = "forgotten")]
+    evicted_until: WallTime,
 }
 
 impl Tickets {
@@ -37,24 +39,24 @@ impl Tickets {
         self.used.is_empty()
     }
 
-    /// Checks that the ticket is unused. `what` names its kind in the error message.
+    /// Checks that the ticket is unused. `kind` describes it in the error message.
     ///
     /// # Errors
     /// The ticket was already used, or is so old that its record may have been evicted.
-    pub fn check(&self, what: &str, ticket: &Ticket) -> Result<(), Refusal> {
-        if ticket.ends <= self.forgotten || self.used.contains(ticket) {
-            return Err(Rejection::TicketReused { kind: what.into() }.into());
+    pub fn check(&self, kind: &str, ticket: &Ticket) -> Result<(), Refusal> {
+        if ticket.expires_at <= self.evicted_until || self.used.contains(ticket) {
+            return Err(Rejection::TicketReused { kind: kind.into() }.into());
         }
         Ok(())
     }
 
     /// Marks the ticket as used.
-    pub fn take(&mut self, ticket: Ticket) {
+    pub fn mark_used(&mut self, ticket: Ticket) {
         self.used.insert(ticket);
-        if TICKETS_KEPT < self.used.len()
+        if self.used.len() > TICKETS_KEPT
             && let Some(first) = self.used.pop_first()
         {
-            self.forgotten = first.ends;
+            self.evicted_until = first.expires_at;
         }
     }
 }
@@ -65,13 +67,13 @@ mod tests {
 
     #[test]
     fn evicted_ticket_cannot_be_reused() {
-        let ticket = |ends| Ticket { ends: WallTime(ends), number: "n".into() };
+        let ticket = |expires_at| Ticket { expires_at: WallTime(expires_at), nonce: "n".into() };
         let mut tickets = Tickets::default();
-        for ends in 1..=2000 {
-            assert_eq!(tickets.check("call", &ticket(ends)), Ok(()));
-            tickets.take(ticket(ends));
+        for expires_at in 1..=2000 {
+            assert_eq!(tickets.check("call", &ticket(expires_at)), Ok(()));
+            tickets.mark_used(ticket(expires_at));
         }
         assert_eq!(tickets.used.len(), TICKETS_KEPT);
-        assert!((1..=2000).all(|ends| tickets.check("call", &ticket(ends)).is_err()));
+        assert!((1..=2000).all(|expires_at| tickets.check("call", &ticket(expires_at)).is_err()));
     }
 }

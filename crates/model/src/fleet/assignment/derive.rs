@@ -49,13 +49,15 @@ impl Fleet {
             .filter_map(|name| Some((name.clone(), self.for_service(host, name, keep.clone())?)));
         let rollback_targets =
             record.services.keys().filter_map(|name| self.services.get(name)).flat_map(rollback_targets);
-        let without_backup =
-            record.services.iter().filter(|(_, here)| LEVEL_3 <= self.level && !here.declaration.backs_up);
+        let without_backup = record
+            .services
+            .iter()
+            .filter(|(_, host_service)| self.level >= LEVEL_3 && !host_service.declaration.backs_up);
         let floor =
             |name: &ServiceName| Some((name.clone(), self.services.get(name)?.database.floor.generation));
-        let secrets = record.services.iter().filter_map(|(name, here)| {
+        let secrets = record.services.iter().filter_map(|(name, host_service)| {
             let secrets = &self.services.get(name)?.secrets;
-            (!crate::is_default(secrets)).then(|| (name.clone(), secrets.assigned(host, here)))
+            (!crate::is_default(secrets)).then(|| (name.clone(), secrets.assigned(host, host_service)))
         });
         let summary =
             |name: &ServiceName| Some((name.clone(), self.services.get(name)?.summary(self.incarnation)));
@@ -64,15 +66,17 @@ impl Fleet {
             removals: self.assigned_removals(host),
             jobs: self.assigned_jobs(host),
             secrets: secrets.collect(),
-            floors: record.services.keys().filter_map(floor).filter(|(_, floor)| 0 < *floor).collect(),
+            floors: record.services.keys().filter_map(floor).filter(|(_, floor)| *floor > 0).collect(),
             without_backup: without_backup.map(|(name, _)| name.clone()).collect(),
             revision: self.revision,
             completed: rollback_targets.map(|release| release.id.clone()).collect(),
             spares: self.spares(&record.services),
-            level: if LEVEL_3 <= self.level { self.level } else { 0 },
-            system: record.system().map(|here| here.system.as_deref().cloned().unwrap_or_default()),
+            level: if self.level >= LEVEL_3 { self.level } else { 0 },
+            system: record
+                .system()
+                .map(|host_service| host_service.system.as_deref().cloned().unwrap_or_default()),
             enrolled: true,
-            introduced_by: record.introduced_by.clone(),
+            enrolled_by: record.enrolled_by.clone(),
             state: Some(record.state.clone()),
             services: services.collect(),
         }
@@ -85,55 +89,60 @@ impl Fleet {
         let services = || self.services.values().zip(before.services.values());
         let same_for_all = self.level == before.level
             && self.services.keys().eq(before.services.keys())
-            && services().all(|(now, then)| {
-                (&now.policy, &now.completed, &now.signatures, &now.stopped)
-                    == (&then.policy, &then.completed, &then.signatures, &then.stopped)
-                    && now.quarantine.keys().eq(then.quarantine.keys())
-                    && now.database.floor == then.database.floor
-                    && now.ahead == then.ahead
-                    && now.secrets == then.secrets
-                    && now.wanted() == then.wanted()
-                    && queued_upload(now) == queued_upload(then)
-                    && now.summary(self.incarnation) == then.summary(before.incarnation)
+            && services().all(|(new, old)| {
+                (&new.policy, &new.completed, &new.signatures, &new.stopped)
+                    == (&old.policy, &old.completed, &old.signatures, &old.stopped)
+                    && new.quarantine.keys().eq(old.quarantine.keys())
+                    && new.database.floor == old.database.floor
+                    && new.ahead == old.ahead
+                    && new.secrets == old.secrets
+                    && new.wanted_releases() == old.wanted_releases()
+                    && queued_upload(new) == queued_upload(old)
+                    && new.summary(self.incarnation) == old.summary(before.incarnation)
             });
         let removals = self.services.values().chain(before.services.values()).flat_map(|it| &it.removals);
         let mut hosts: BTreeSet<_> = removals.filter(|(_, it)| !it.is_done()).map(|(host, _)| host).collect();
         for name in self.services.keys() {
             if self.has_several_hosts(name) != before.has_several_hosts(name) {
-                let affected = self.declaring(name).filter(|(_, here)| here.declaration.beside_fallback);
+                let affected = self
+                    .hosts_declaring(name)
+                    .filter(|(_, host_service)| host_service.declaration.beside_fallback);
                 hosts.extend(affected.map(|(host, _)| host));
             }
         }
         let mut earlier = before.hosts.iter().peekable();
         for (host, record) in &self.hosts {
-            while let Some((forgotten, _)) = earlier.next_if(|(other, _)| *other < host) {
-                hosts.insert(forgotten);
+            while let Some((removed, _)) = earlier.next_if(|(other, _)| *other < host) {
+                hosts.insert(removed);
             }
-            let was = earlier.next_if(|(other, _)| *other == host);
-            if !same_for_all || !was.is_some_and(|(_, was)| Arc::ptr_eq(was, record) || was == record) {
+            let old_record = earlier.next_if(|(other, _)| *other == host);
+            if !same_for_all
+                || !old_record
+                    .is_some_and(|(_, old_record)| Arc::ptr_eq(old_record, record) || old_record == record)
+            {
                 hosts.insert(host);
             }
         }
-        hosts.extend(earlier.map(|(forgotten, _)| forgotten));
+        hosts.extend(earlier.map(|(removed, _)| removed));
         let locks = services()
-            .filter(|(now, then)| {
-                (&now.migration_lock, &now.migrations, &now.contract)
-                    != (&then.migration_lock, &then.migrations, &then.contract)
+            .filter(|(new, old)| {
+                (&new.migration_lock, &new.migrations, &new.contract)
+                    != (&old.migration_lock, &old.migrations, &old.contract)
             })
-            .flat_map(|(now, then)| [&now.migration_lock, &then.migration_lock]);
+            .flat_map(|(new, old)| [&new.migration_lock, &old.migration_lock]);
         hosts.extend(locks.flatten().map(|lock| &lock.host));
         hosts.extend(self.job_hosts_changed_since(before));
         hosts
     }
 
-    /// Queued uploads and rollback targets.
+    /// The releases that a host copies in the background: queued uploads and rollback targets.
     fn spares(&self, services: &BTreeMap<ServiceName, Box<HostService>>) -> Vec<(ServiceName, Release)> {
         let mut spares = Vec::new();
-        for (name, here) in services {
-            let Some(service) = self.services.get(name).filter(|_| LEVEL_3 <= self.level) else { continue };
-            let wanted = service.wanted();
+        for (name, host_service) in services {
+            let Some(service) = self.services.get(name).filter(|_| self.level >= LEVEL_3) else { continue };
+            let wanted = service.wanted_releases();
             // Assign no rollback targets to a new host until it has staged the release that it must serve.
-            let earlier = completed_in_use(service).filter(|_| !here.staged.is_empty());
+            let earlier = completed_in_use(service).filter(|_| !host_service.staged.is_empty());
             let releases = queued_upload(service).into_iter().chain(earlier);
             spares.extend(
                 releases
@@ -150,18 +159,18 @@ impl Fleet {
         services: &BTreeMap<ServiceName, Box<HostService>>,
     ) -> BTreeSet<ReleaseId> {
         let mut kept = BTreeSet::new();
-        for (name, here) in services {
+        for (name, host_service) in services {
             let Some(service) = self.services.get(name) else { continue };
-            let wanted = service.wanted();
-            let changing = here.change.iter().flat_map(|change| [&change.to, &change.from]).flatten();
+            let wanted = service.wanted_releases();
+            let changing = host_service.change.iter().flat_map(|change| [&change.to, &change.from]).flatten();
             let last = completed_in_use(service);
             let all = wanted
                 .into_iter()
                 .chain(changing)
-                .chain(&here.current)
+                .chain(&host_service.current)
                 .chain(last)
                 .chain(queued_upload(service));
-            kept.extend(all.map(|release| release.id.clone()).chain(here.overlap.retiring.clone()));
+            kept.extend(all.map(|release| release.id.clone()).chain(host_service.overlap.retiring.clone()));
         }
         kept
     }
@@ -172,9 +181,9 @@ impl Fleet {
         name: &ServiceName,
         keep: BTreeSet<ReleaseId>,
     ) -> Option<ServiceAssignment> {
-        let here = self.hosts.get(host)?.services.get(name)?;
+        let host_service = self.hosts.get(host)?.services.get(name)?;
         let service = self.services.get(name)?;
-        let wanted = service.wanted();
+        let wanted = service.wanted_releases();
         let migrate = service.migration_lock.as_ref().filter(|lock| lock.host == *host).map(|lock| {
             let raises_floor = service.database.floor.generation < lock.task.floor(&lock.release);
             let step = TaskStep { task: lock.task, backed_up: lock.backed_up, raises_floor };
@@ -187,47 +196,57 @@ impl Fleet {
         });
         // A service that is admitted during a system change stays down until the change ends.
         let is_system_changing = !name.is_system() && self.hosts.get(host)?.system_change().is_some();
-        let change = here.change.as_ref().filter(|_| !here.is_held_by_system()).map(|change| ChangeGrant {
-            fence: change.fence,
-            rollout: change.purpose.rollout(),
-            to: change.to.clone(),
-            from: change.from.clone(),
-            fallback: change
-                .from
-                .as_ref()
-                .is_some_and(|from| !service.quarantine.contains_key(&from.id) && service.fits(from)),
-            park: change.purpose == Purpose::Park || is_system_changing,
-            revert: change.revert,
-            phase: change.phase,
-            order: change.order,
-            first_overlap: change.first_overlap,
-            together: change.pace.together,
-            compares_ports: change.compares_ports,
-        });
-        let missing = wanted.iter().filter(|release| !here.staged.contains(&release.id));
+        let change =
+            host_service.change.as_ref().filter(|_| !host_service.is_held_by_system()).map(|change| {
+                ChangeGrant {
+                    fence: change.fence,
+                    rollout: change.purpose.rollout(),
+                    to: change.to.clone(),
+                    from: change.from.clone(),
+                    fallback: change
+                        .from
+                        .as_ref()
+                        .is_some_and(|from| !service.quarantine.contains_key(&from.id) && service.fits(from)),
+                    park: change.purpose == Purpose::Park || is_system_changing,
+                    revert: change.revert,
+                    phase: change.phase,
+                    order: change.order,
+                    first_overlap: change.first_overlap,
+                    together: change.pace.together,
+                    compares_ports: change.compares_ports,
+                }
+            });
+        let missing = wanted.iter().filter(|release| !host_service.staged.contains(&release.id));
         let signatures = missing.filter_map(|release| {
-            let kept = service.signatures.get(&release.id)?;
-            Some((release.id.clone(), kept.iter().map(|one| one.signature.clone()).collect()))
+            let submissions = service.signatures.get(&release.id)?;
+            Some((
+                release.id.clone(),
+                submissions.iter().map(|submission| submission.signature.clone()).collect(),
+            ))
         });
         let mut policy = service.policy.for_hosts();
-        let next = here.change.as_ref().and_then(|change| change.to.as_ref()).or(here.current.as_ref());
-        let soak = here.change.as_ref().map(|change| change.pace.soak).unwrap_or_default();
+        let next = host_service
+            .change
+            .as_ref()
+            .and_then(|change| change.to.as_ref())
+            .or(host_service.current.as_ref());
+        let soak = host_service.change.as_ref().map(|change| change.pace.soak).unwrap_or_default();
         policy.soak = soak.length(policy.soak, next.map(|release| release.soak(name)).unwrap_or_default());
         Some(ServiceAssignment {
             signatures: signatures.collect(),
-            overlap: (OVERLAP_LEVEL <= self.level).then(|| here.overlap.clone()),
+            overlap: (self.level >= OVERLAP_LEVEL).then(|| host_service.overlap.clone()),
             falls_back: self.falls_back(host, name),
             keep,
             stage: wanted.into_iter().cloned().collect(),
             migrate,
-            held_by_system: here.is_held_by_system(),
+            held_by_system: host_service.is_held_by_system(),
             change,
-            current: here.current.clone(),
-            parked: here.is_wanted_out(service),
-            parked_by: here.parked.clone(),
-            excluded_by: here.excluded.clone(),
-            availability: here.availability,
-            staged: here.staged.clone(),
+            current: host_service.current.clone(),
+            parked: host_service.is_drained_or_stopped(service),
+            parked_by: host_service.parked.clone(),
+            excluded_by: host_service.excluded.clone(),
+            availability: host_service.availability,
+            staged: host_service.staged.clone(),
             policy,
         })
     }

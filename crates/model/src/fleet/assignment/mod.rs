@@ -26,7 +26,8 @@ pub struct Assignment {
     /// The agent process that last enrolled the host; empty if the sender does not know. If this is not the current
     /// process, a delayed enrolment has overwritten the current one, and the host enrols again.
     #[serde(default)]
-    pub introduced_by: String,
+    #[serde(rename = "introduced_by")]
+    pub enrolled_by: String,
     /// The id of the host's state directory. The assignment does not apply to a host with the same name and another id.
     #[serde(default)]
     pub state: Option<String>,
@@ -46,12 +47,12 @@ pub struct Assignment {
     /// The fleet level, from level 3 on.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub level: u32,
-    /// Present if the fleet has recorded that the host takes system releases.
+    /// Present if the fleet has recorded that the host accepts system releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub system: Option<SystemAssignment>,
     /// The secrets of the services that have any, or have grants.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub secrets: BTreeMap<ServiceName, secrets::Assigned>,
+    pub secrets: BTreeMap<ServiceName, secrets::AssignedSecrets>,
     /// The state that the host saves in case the log is lost, from fleet level 5 on.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub summaries: BTreeMap<ServiceName, Summary>,
@@ -101,7 +102,8 @@ pub struct ServiceAssignment {
     /// The host's overlap state, as recorded by the fleet. `None` if the fleet level does not support overlaps.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overlap: Option<Overlap>,
-    /// If the host declines an overlap, it gets a grant to stop first. An obstacle to overlaps then does not block staging.
+    /// Whether the host, if it cannot run both releases at once, gets a new grant to stop the old release first. If so,
+    /// an obstacle to an overlap does not block staging.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub falls_back: bool,
 }
@@ -149,7 +151,7 @@ pub struct ChangeGrant {
     /// This is the service's first overlap on this port. The change completes only after the old process has exited.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub first_overlap: bool,
-    /// The grant does not allow the host to leave service.
+    /// All hosts change at once, so the grant does not allow this one to leave service.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub together: bool,
     /// The probe requires the new copy to listen on as many ports as the old one.
@@ -175,7 +177,7 @@ impl Assignment {
     /// unknown, or a delayed enrolment from an earlier process has won. Assignments older than `since` are ignored.
     #[must_use]
     pub fn needs_enrolment(&self, by: &str, since: Revision) -> bool {
-        let is_overwritten = !self.introduced_by.is_empty() && self.introduced_by != by;
+        let is_overwritten = !self.enrolled_by.is_empty() && self.enrolled_by != by;
         since <= self.revision && (!self.enrolled || is_overwritten)
     }
 }

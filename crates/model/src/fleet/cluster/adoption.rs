@@ -1,4 +1,4 @@
-//! Lets a new cluster adopt what its hosts have from a cluster whose log is lost (fleet level 5).
+//! Lets a new cluster adopt the state that its hosts saved under an earlier cluster whose log is lost (fleet level 5).
 //!
 //! Guarantees: no host is told to change or stop a release that it runs, new fences are above all old ones, and a
 //! migration counts as succeeded only with proof (P2). Hosts may arrive in any order, until the service's first rollout.
@@ -29,28 +29,31 @@ pub const UNPROVEN_MIGRATION: &str = "the cluster's log was lost, and no host ha
 pub struct Adoption {
     /// The newest checkpoint of any host.
     pub checkpoint: Checkpoint,
-    /// The service, which is otherwise named only by its rollouts.
+    /// The service's name. A [`Service`] otherwise has it only in its rollouts, and there are none yet.
     pub(in crate::fleet) service: Option<ServiceName>,
-    /// The releases that have completed, or that a host has started.
+    /// The releases whose migrations must have succeeded, because they have completed or a host has started them.
     proven: BTreeSet<ReleaseId>,
     /// The staged changes of secrets that came from hosts, and not from an operator.
     staged: Edits,
-    /// The hosts that were granted the secrets because they have these batches.
+    /// The hosts that were granted the secrets because they already store values, with the batches that each stores.
     holders: BTreeMap<HostId, BTreeSet<BatchId>>,
 }
 
 impl Fleet {
-    /// Adopts the holdings of a host that has just enrolled. `obeyed` is the newest incarnation in its ledgers.
+    /// Adopts the saved state of a host that has just enrolled. `ledger_incarnation` is the newest incarnation in the
+    /// host's ledgers.
     pub(in crate::fleet) fn adopt(
         &mut self,
         host: &HostId,
         holdings: &BTreeMap<ServiceName, Holdings>,
-        obeyed: Option<Incarnation>,
+        ledger_incarnation: Option<Incarnation>,
         writer: &mut EventWriter,
     ) {
-        let saved = holdings.values().map(|held| held.checkpoint.summary.incarnation);
-        // Revisions have begun again, so an equal incarnation is not enough.
-        if let Some(newest) = saved.chain(obeyed).max().filter(|newest| *newest >= self.incarnation) {
+        let saved = holdings.values().map(|service_holdings| service_holdings.checkpoint.summary.incarnation);
+        // The new cluster's revisions start over, so only a strictly higher incarnation makes its fences the newest.
+        if let Some(newest) =
+            saved.chain(ledger_incarnation).max().filter(|newest| *newest >= self.incarnation)
+        {
             self.incarnation = newest.next(self.incarnation.nonce());
             writer.incarnation = self.incarnation;
         }
@@ -59,10 +62,10 @@ impl Fleet {
         if !self.has_adopted {
             return;
         }
-        for (name, held) in holdings {
+        for (name, service_holdings) in holdings {
             let Ok(mut context) = self.context(name, writer) else { continue };
             if context.service.rollouts.is_empty() {
-                context.adopt_holdings(host, held);
+                context.adopt_holdings(host, service_holdings);
             }
             context.ask_for_running_jobs(host);
         }
@@ -77,27 +80,29 @@ impl Fleet {
 }
 
 impl ServiceContext<'_> {
-    fn adopt_holdings(&mut self, host: &HostId, held: &Holdings) {
+    fn adopt_holdings(&mut self, host: &HostId, holdings: &Holdings) {
         let by = Operator::new(host.as_str(), "adopted after the loss of the cluster's log");
-        let Ok(here) = self.host_mut(host) else { return };
-        if here.current.is_none() && here.change.is_none() {
-            here.current.clone_from(&held.running);
-            here.counted |= held.running.is_some();
-            if held.is_parked && (held.checkpoint.is_drained || !held.checkpoint.summary.is_stopped) {
-                here.parked = Some(by.clone());
+        let Ok(host_service) = self.host_mut(host) else { return };
+        if host_service.current.is_none() && host_service.change.is_none() {
+            host_service.current.clone_from(&holdings.running);
+            host_service.counted |= holdings.running.is_some();
+            if holdings.is_parked
+                && (holdings.checkpoint.is_drained || !holdings.checkpoint.summary.is_stopped)
+            {
+                host_service.parked = Some(by.clone());
             }
         }
-        let known = self.service.adoption.as_ref().map(|adoption| adoption.checkpoint.position());
-        if known < Some(held.checkpoint.position()) {
-            self.adopt_checkpoint(&held.checkpoint, &by);
+        let adopted_position = self.service.adoption.as_ref().map(|adoption| adoption.checkpoint.position());
+        if adopted_position < Some(holdings.checkpoint.position()) {
+            self.adopt_checkpoint(&holdings.checkpoint, &by);
         }
-        self.service.secrets.add_versions(&held.checkpoint.versions);
-        self.adopt_migrations(host, held);
+        self.service.secrets.add_versions(&holdings.checkpoint.versions);
+        self.adopt_migrations(host, holdings);
         self.review_adoption();
-        self.adopt_grant(host, held);
-        self.adopt_database(held);
-        let running = held.running.as_ref().map_or("no release", |release| release.id.as_str());
-        self.emit(None, Some(host), EventKind::Asked { what: format!("keep {running}"), by });
+        self.adopt_grant(host, holdings);
+        self.adopt_database(holdings);
+        let running = holdings.running.as_ref().map_or("no release", |release| release.id.as_str());
+        self.emit(None, Some(host), EventKind::OperatorAction { action: format!("keep {running}"), by });
     }
 
     fn adopt_checkpoint(&mut self, checkpoint: &Checkpoint, by: &Operator) {
@@ -105,13 +110,13 @@ impl ServiceContext<'_> {
         let summary = &checkpoint.summary;
         // Never replace what an operator has set since the adoption began.
         let before = service.adoption.as_ref().map(|adoption| &adoption.checkpoint.summary);
-        let takes_policy =
+        let adopts_policy =
             before.map_or(summary.policy != Policy::default(), |it| it.policy == service.policy);
         let was_stopped = before.is_some_and(|before| before.is_stopped);
         if before.is_none() {
             service.secrets.stage_current();
         }
-        if takes_policy && summary.policy.problems().is_empty() {
+        if adopts_policy && summary.policy.problems().is_empty() {
             service.policy = summary.policy.clone();
         }
         service.ahead.clone_from(&summary.ahead);
@@ -129,83 +134,87 @@ impl ServiceContext<'_> {
         }
     }
 
-    /// P23: grants the secrets to hosts that have them. One with only older values may have lost its grant since.
-    fn adopt_grant(&mut self, host: &HostId, held: &Holdings) {
+    /// P23: grants the secrets to a host that already stores their values. A host with only outdated values loses the
+    /// grant, because the old cluster may have revoked it.
+    fn adopt_grant(&mut self, host: &HostId, holdings: &Holdings) {
         let service = &mut *self.service;
         let Some(adoption) = service.adoption.as_mut().map(Arc::make_mut) else { return };
         let secrets = &mut service.secrets;
         let has_new_values = secrets.staged != adoption.staged
             || secrets.current.is_some_and(|version| version.incarnation == self.writer.incarnation);
-        if held.batches.is_empty() || has_new_values {
+        if holdings.batches.is_empty() || has_new_values {
             return;
         }
-        adoption.holders.insert(host.clone(), held.batches.clone());
+        adoption.holders.insert(host.clone(), holdings.batches.clone());
         secrets.granted.insert(host.clone());
         let entries = secrets.entries(secrets.current);
         let is_complete =
             |batches: &BTreeSet<BatchId>| entries.values().all(|entry| batches.contains(&entry.batch));
-        // A host deletes its values when it loses its grant, so another must have them all.
+        // A host deletes its values when it loses its grant, so revoke grants only once some host has all values.
         if adoption.holders.values().any(is_complete) {
             secrets.granted.retain(|host| adoption.holders.get(host).is_none_or(is_complete));
             adoption.holders.retain(|_, batches| is_complete(batches));
         }
     }
 
-    fn adopt_migrations(&mut self, host: &HostId, held: &Holdings) {
+    fn adopt_migrations(&mut self, host: &HostId, holdings: &Holdings) {
         let service = &mut *self.service;
         let Some(adoption) = service.adoption.as_mut().map(Arc::make_mut) else { return };
-        let summary = &held.checkpoint.summary;
+        let summary = &holdings.checkpoint.summary;
         adoption
             .proven
-            .extend(summary.completed.iter().map(|release| &release.id).chain(&held.started).cloned());
+            .extend(summary.completed.iter().map(|release| &release.id).chain(&holdings.started).cloned());
         let unknown = MigrationState::Unknown {
             host: host.clone(),
             reason: UNPROVEN_MIGRATION.into(),
             tail: "".into(),
         };
-        let granted = held.migrations.iter().map(|(_, release)| release);
-        let releases = summary.completed.iter().chain(&summary.targets).chain(&held.running).chain(granted);
+        let granted = holdings.migrations.iter().map(|(_, release)| release);
+        let releases =
+            summary.completed.iter().chain(&summary.targets).chain(&holdings.running).chain(granted);
         for release in releases.filter(|release| release.migrates) {
-            let known = service.migrations.entry(release.id.clone());
-            let known =
-                known.or_insert_with(|| Migrations::of_release(release, service.policy.migrate).into());
-            if *known.of(host) == MigrationState::Never {
-                Arc::make_mut(known).set(host, unknown.clone());
+            let migrations = service.migrations.entry(release.id.clone());
+            let migrations =
+                migrations.or_insert_with(|| Migrations::for_release(release, service.policy.migrate).into());
+            if *migrations.state_for(host) == MigrationState::Never {
+                Arc::make_mut(migrations).set(host, unknown.clone());
             }
         }
-        for (release, known) in &mut service.migrations {
-            let known = Arc::make_mut(known);
-            let proven = if known.per == MigratePer::Host { &held.started } else { &adoption.proven };
-            let was_undone = known.undone;
-            known.undone |= adoption.checkpoint.summary.undone.contains(release);
-            if known.undone && !was_undone {
-                known.set(host, unknown.clone());
-            } else if !known.undone
+        for (release, migrations) in &mut service.migrations {
+            let migrations = Arc::make_mut(migrations);
+            let proven =
+                if migrations.per == MigratePer::Host { &holdings.started } else { &adoption.proven };
+            let was_undone = migrations.undone;
+            migrations.undone |= adoption.checkpoint.summary.undone.contains(release);
+            if migrations.undone && !was_undone {
+                migrations.set(host, unknown.clone());
+            } else if !migrations.undone
                 && proven.contains(release)
-                && matches!(known.of(host), MigrationState::Unknown { .. })
+                && matches!(migrations.state_for(host), MigrationState::Unknown { .. })
             {
-                known.set(host, MigrationState::Succeeded);
+                migrations.set(host, MigrationState::Succeeded);
             }
         }
     }
 
-    /// P14: takes the highest floor, and assumes the worst of programs that may have run since the checkpoint.
-    fn adopt_database(&mut self, held: &Holdings) {
-        let summary = &held.checkpoint.summary;
+    /// P14: adopts the highest floor, and assumes that any migration or contract that may have run since the checkpoint
+    /// did run.
+    fn adopt_database(&mut self, holdings: &Holdings) {
+        let summary = &holdings.checkpoint.summary;
         let name = self.name;
         for partner in summary.partners.iter().filter(|partner| *partner != name) {
-            // A partner that no host has declared yet makes the link when its first host arrives.
+            // This fails if no host has declared the partner yet. The two are then linked when its first host enrols.
             let _ = self.share_with(partner);
         }
         if summary.floor.generation > self.service.database.floor.generation {
             self.set_floor(&summary.floor);
         }
         self.record_contracted(summary.contracted);
-        let later = held.migrations.iter().filter(|(fence, _)| *fence > held.checkpoint.position());
+        let later = holdings.migrations.iter().filter(|(fence, _)| *fence > holdings.checkpoint.position());
         for release in later.map(|(_, release)| release) {
             self.raise_floor(release.tolerates(), release, None);
         }
-        for release in held.running.iter().filter(|release| !summary.undone.contains(&release.id)) {
+        for release in holdings.running.iter().filter(|release| !summary.undone.contains(&release.id)) {
             self.raise_floor(if release.migrates { release.tolerates() } else { 0 }, release, None);
         }
         // A contract runs only after its release has completed.
@@ -218,21 +227,24 @@ impl ServiceContext<'_> {
     pub(in crate::fleet) fn review_adoption(&mut self) {
         let Some(adoption) = self.service.adoption.clone() else { return };
         let summary = &adoption.checkpoint.summary;
-        let serving = self.members().filter(|(_, here)| here.parked.is_none());
-        let running: BTreeSet<Release> = serving.filter_map(|(_, here)| here.current.clone()).collect();
+        let serving = self.members().filter(|(_, host_service)| host_service.parked.is_none());
+        let running: BTreeSet<Release> =
+            serving.filter_map(|(_, host_service)| host_service.current.clone()).collect();
         let service = &mut *self.service;
         service.completed.clone_from(&summary.completed);
         // An interrupted rollout counts as completed if it has reached every host, and needs no gate and no contract.
-        let has_arrived = |release: &&Release| {
+        let is_fully_deployed = |release: &&Release| {
             running.len() == 1
                 && summary.targets.first() == Some(release)
                 && !summary.is_stalled
                 && !summary.policy.is_gated()
                 && !release.has_contract()
         };
-        if let Some(release) = running.first().filter(|it| summary.completed.is_empty() || has_arrived(it)) {
+        if let Some(release) =
+            running.first().filter(|it| summary.completed.is_empty() || is_fully_deployed(it))
+        {
             // A release that was being rolled back must not become the rollback target.
-            let position = service.completed.iter().position(|known| known.id == release.id);
+            let position = service.completed.iter().position(|completed| completed.id == release.id);
             service.completed.truncate(position.unwrap_or(usize::MAX));
             service.completed.push(release.clone());
         }
@@ -266,9 +278,9 @@ impl Service {
             running.iter().chain(&summary.targets).filter_map(|release| release.secrets).filter(is_known);
         let newer = versions.max().filter(|version| Some(*version) > wanted);
         secrets.current = current;
-        // P23: without the names of its secrets, nothing starts until an operator sets them again.
-        secrets.forgotten = wanted.filter(|_| current.is_none());
-        // An unfinished change is staged, so that its values outlive the next rollout.
+        // P23: if no host saved the names in the wanted version, nothing starts until an operator sets the secrets.
+        secrets.lost_version = wanted.filter(|_| current.is_none());
+        // Stage an unfinished change of secrets again, so that the next rollout does not delete its values.
         let mut staged = newer.map(|version| secrets.edits_of(Some(version))).unwrap_or_default();
         staged.extend(summary.staged_secrets.clone());
         let entries = secrets.entries(current);

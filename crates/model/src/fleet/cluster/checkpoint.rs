@@ -28,10 +28,12 @@ pub struct Summary {
     /// The first of those rollouts is paused or halted.
     pub is_stalled: bool,
     pub floor: Floor,
+    /// The highest generation whose `bin/contract` has succeeded.
     pub contracted: u32,
     pub partners: Vec<ServiceName>,
     /// The releases whose migration a database restore has undone.
     pub undone: BTreeSet<ReleaseId>,
+    /// The releases that need a migration which a database restore has undone.
     pub ahead: BTreeSet<ReleaseId>,
     pub secrets: Option<Fence>,
     pub staged_secrets: Edits,
@@ -52,16 +54,16 @@ pub struct Checkpoint {
     pub versions: Vec<Arc<Version>>,
     /// An operator has drained this host.
     pub is_drained: bool,
-    /// It was derived from a ledger, because an older agent saved none.
+    /// The checkpoint was reconstructed from the host's ledger, because an older agent saved no checkpoint.
     pub is_partial: bool,
 }
 
-/// Everything that a host has of one service from an earlier cluster.
+/// The state of one service that a host has kept from an earlier cluster.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct Holdings {
     pub checkpoint: Checkpoint,
     pub running: Option<Release>,
-    /// The releases that the host was allowed to start, which proves their migrations (P3).
+    /// The releases that the host was allowed to start, which proves that their migrations succeeded (P3).
     pub started: BTreeSet<ReleaseId>,
     /// The host's migration grants.
     pub migrations: Vec<(Fence, Release)>,
@@ -76,7 +78,7 @@ impl Service {
         let undone = self
             .migrations
             .iter()
-            .filter(|(_, known)| known.undone && known.fleet != MigrationState::Succeeded);
+            .filter(|(_, migrations)| migrations.undone && migrations.fleet != MigrationState::Succeeded);
         let completed: Vec<Release> =
             self.previous_in_use().into_iter().chain(self.last_completed()).cloned().collect();
         let targets: Vec<Release> = open.filter_map(|rollout| rollout.target.clone()).collect();
@@ -158,7 +160,7 @@ impl Holdings {
             checkpoint: saved
                 .unwrap_or_else(|| Checkpoint::partial(ledger.fence, running, ledger.policy.clone())),
             running: running.cloned(),
-            started: ledger.ran().cloned().collect(),
+            started: ledger.release_history().cloned().collect(),
             migrations: ledger.migrated_before.iter().cloned().chain(ledger.migrated()).collect(),
             is_parked: change.is_some_and(|change| change.park || change.phase == Phase::Parked),
             batches: BTreeSet::new(),

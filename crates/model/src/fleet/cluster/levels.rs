@@ -8,9 +8,9 @@ use crate::{
     HostId,
     definition::NewKey,
     fleet::{
-        Act, ChannelReading, EventKind, Fleet, Found, HANDOFF_LEVEL, Lock, Refusal, Rejection, Reply, Report,
-        Request, access::signatures::SIGNATURES_LEVEL, context::EventWriter, slots::overlap::OVERLAP_LEVEL,
-        supported_level,
+        ChannelReading, EventKind, Fleet, HANDOFF_LEVEL, Lock, Mutation, Refusal, Rejection, Reply, Report,
+        Request, ResolvedContent, access::signatures::SIGNATURES_LEVEL, context::EventWriter,
+        slots::overlap::OVERLAP_LEVEL, supported_level,
     },
 };
 
@@ -32,21 +32,21 @@ pub const LEVEL_5: u32 = 5;
 /// The fleet level is higher than this build supports.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "this agent supports fleet level {knows}, but the cluster is at {at}: install the version of \
+    "this agent supports fleet level {supported}, but the cluster is at {current}: install the version of \
      deployinatord that the other hosts run, or a newer one"
 )]
 pub struct UnsupportedLevel {
     /// The highest level that this build supports.
-    pub knows: u32,
+    pub supported: u32,
     /// The fleet's current level.
-    pub at: u32,
+    pub current: u32,
 }
 
 impl Request {
     fn level_3_feature(&self) -> Option<&'static str> {
         Some(match self {
             Self::Push { release, .. }
-            | Self::Follow(ChannelReading { found: Found::Release { release, .. }, .. })
+            | Self::Follow(ChannelReading { content: ResolvedContent::Release { release, .. }, .. })
                 if release.schema.is_some() =>
             {
                 "releases with a deployinator.toml"
@@ -72,76 +72,82 @@ impl Request {
     }
 }
 
-impl Act {
-    /// The newest key in the `deployinator.toml` of the release that this act pushes.
+impl Mutation {
+    /// The newest key in the `deployinator.toml` of the release that this mutation pushes.
     #[must_use]
     pub fn new_key(&self) -> Option<NewKey> {
         match self {
-            Self::Ask {
+            Self::Request {
                 request:
                     Request::Push { release, .. }
-                    | Request::Follow(ChannelReading { found: Found::Release { release, .. }, .. }),
+                    | Request::Follow(ChannelReading { content: ResolvedContent::Release { release, .. }, .. }),
                 ..
             } => release.definition.as_ref()?.newest_key(),
             _ => None,
         }
     }
 
-    /// The feature in this act that older agents cannot read, and the fleet level that it requires.
+    /// The feature in this mutation that older agents cannot read, and the fleet level that it requires.
     #[must_use]
-    pub fn needs(&self) -> Option<(&'static str, u32)> {
+    pub fn required_level(&self) -> Option<(&'static str, u32)> {
         match self {
             _ if let Some(key) = self.new_key() => Some(("new keys of deployinator.toml", key.level)),
-            Self::Ask { request: Request::Push { options, .. }, .. } if options.rename_from.is_some() => {
+            Self::Request { request: Request::Push { options, .. }, .. } if options.rename_from.is_some() => {
                 Some(("renames of an application", LEVEL_5))
             }
-            Self::Ask { request: Request::Revert(revert), .. } if revert.with_staged_secrets => {
+            Self::Request { request: Request::Revert(revert), .. } if revert.with_staged_secrets => {
                 Some(("rollbacks with staged secrets", LEVEL_5))
             }
-            Self::Ask { request: Request::Revert(revert), .. } if revert.urgent => {
+            Self::Request { request: Request::Revert(revert), .. } if revert.urgent => {
                 Some(("urgent rollbacks", LEVEL_5))
             }
-            Self::Ask {
+            Self::Request {
                 request: Request::SetPolicy { policy } | Request::Push { policy: Some(policy), .. },
                 ..
             } if !crate::is_default(&policy.after_canary) => Some(("policies with after_canary", LEVEL_5)),
-            Self::Ask { request: Request::SetFirstPolicy { .. }, .. } => Some(("first policies", LEVEL_5)),
+            Self::Request { request: Request::SetFirstPolicy { .. }, .. } => {
+                Some(("first policies", LEVEL_5))
+            }
             Self::Job { .. }
-            | Self::Ask {
+            | Self::Request {
                 request: Request::RunJob { .. } | Request::BreakGrant { lock: Lock::Job(_), .. },
                 ..
             }
             | Self::Report { report: Report::Job(_), .. } => Some(("jobs", LEVEL_5)),
-            Self::Ask { request: Request::Remove(_), .. }
+            Self::Request { request: Request::Remove(_), .. }
             | Self::Report { report: Report::Removal { .. }, .. } => Some(("removals of services", LEVEL_5)),
-            Self::Ask { request: Request::Revert(_), .. } => Some(("calls of Revert", LEVEL_4)),
-            Self::Ask { request: Request::ChangeSecrets(_) | Request::GrantSecrets(_), .. }
+            Self::Request { request: Request::Revert(_), .. } => Some(("calls of Revert", LEVEL_4)),
+            Self::Request { request: Request::ChangeSecrets(_) | Request::GrantSecrets(_), .. }
             | Self::Report { report: Report::Secrets(_), .. } => Some(("secrets", LEVEL_4)),
-            Self::Ask { request: Request::RecordRestore { .. }, .. } => Some(("listed backups", LEVEL_4)),
-            Self::Ask { request: Request::RetryMigration { .. }, .. } => {
+            Self::Request { request: Request::RecordRestore { .. }, .. } => Some(("listed backups", LEVEL_4)),
+            Self::Request { request: Request::RetryMigration { .. }, .. } => {
                 Some(("retries of a deployment's migration", LEVEL_4))
             }
-            Self::Ask {
+            Self::Request {
                 request:
                     Request::Push { release, .. }
-                    | Request::Follow(ChannelReading { found: Found::Release { release, .. }, .. }),
+                    | Request::Follow(ChannelReading { content: ResolvedContent::Release { release, .. }, .. }),
                 ..
             } if release.definition.is_some() => Some(("releases that define their services", LEVEL_4)),
-            Self::Ask { service, .. } | Self::Report { service, .. } if service.is_system() => {
+            Self::Request { service, .. } | Self::Report { service, .. } if service.is_system() => {
                 Some(("system releases", LEVEL_3))
             }
-            Self::Ask { request: Request::Reboot(_) | Request::AllowLevel, .. }
+            Self::Request { request: Request::Reboot(_) | Request::AllowLevel, .. }
             | Self::Report { report: Report::System(_), .. } => Some(("system releases", LEVEL_3)),
             Self::Enrol(enrolment) if enrolment.declares.keys().any(crate::ServiceName::is_system) => {
                 Some(("system releases", LEVEL_3))
             }
-            Self::Ask { request, .. } if let Some(what) = request.level_3_feature() => Some((what, LEVEL_3)),
-            Self::Ask { request: Request::Sign { .. }, .. } => Some(("signatures", SIGNATURES_LEVEL)),
-            Self::Ask {
+            Self::Request { request, .. } if let Some(feature) = request.level_3_feature() => {
+                Some((feature, LEVEL_3))
+            }
+            Self::Request { request: Request::Sign { .. }, .. } => Some(("signatures", SIGNATURES_LEVEL)),
+            Self::Request {
                 request: Request::SetPolicy { policy } | Request::Push { policy: Some(policy), .. },
                 ..
             } => (!policy.beside).then_some(("policies with beside = false", OVERLAP_LEVEL)),
-            Self::Ask { request: Request::Stop | Request::Start, .. } => Some(("stop and start", LEVEL_3)),
+            Self::Request { request: Request::Stop | Request::Start, .. } => {
+                Some(("stop and start", LEVEL_3))
+            }
             Self::Freeze { .. } | Self::Thaw { .. } => Some(("freeze and thaw", LEVEL_3)),
             Self::Outbox(_) => Some(("notifications", LEVEL_3)),
             Self::Ban { .. } | Self::LiftBan { .. } => Some(("bans", LEVEL_3)),
@@ -156,21 +162,24 @@ impl Act {
 }
 
 impl Fleet {
-    /// Checks that all agents can read this act. Call this before appending the act, because an unreadable entry stops a voter.
+    /// Checks that all agents can read this mutation. Call this before appending it: an unreadable entry stops a voter.
     ///
     /// # Errors
     /// The fleet's level is too low; names the hosts to upgrade.
-    pub fn check_readable(&self, act: &Act) -> Result<(), Refusal> {
-        let Some((what, level)) = act.needs().filter(|(_, level)| self.level < *level) else { return Ok(()) };
+    pub fn check_readable(&self, mutation: &Mutation) -> Result<(), Refusal> {
+        let Some((feature, level)) = mutation.required_level().filter(|(_, level)| self.level < *level)
+        else {
+            return Ok(());
+        };
         let behind = self.present().filter(|(_, host)| host.level < level);
         let behind: Vec<&str> = behind.map(|(host, _)| host.as_str()).collect();
-        let next = match behind.is_empty() {
+        let hint = match behind.is_empty() {
             true => "it is about to be raised, try again".to_owned(),
             false => format!("upgrade the agents of {}", behind.join(", ")),
         };
-        Err(Refusal::NotNow(match act.new_key() {
-            Some(key) => key.refusal(&next),
-            None => format!("{what} need fleet level {level}: {next}"),
+        Err(Refusal::NotNow(match mutation.new_key() {
+            Some(key) => key.refusal(&hint),
+            None => format!("{feature} need fleet level {level}: {hint}"),
         }))
     }
 
@@ -179,17 +188,17 @@ impl Fleet {
     /// # Errors
     /// The level is too high. The caller must stop applying entries.
     pub fn check_supported(&self) -> Result<(), UnsupportedLevel> {
-        let knows = supported_level();
-        if knows < self.level {
-            return Err(UnsupportedLevel { knows, at: self.level });
+        let supported = supported_level();
+        if supported < self.level {
+            return Err(UnsupportedLevel { supported, current: self.level });
         }
         Ok(())
     }
 
     /// Rejects an agent below the current level. It could otherwise become a replica, or block the next level indefinitely.
-    pub(in crate::fleet) fn check_level(&self, host: &HostId, knows: u32) -> Result<(), Refusal> {
-        if knows < self.level {
-            return Err(Refusal::AgentTooOld { host: host.clone(), knows, at: self.level });
+    pub(in crate::fleet) fn check_level(&self, host: &HostId, supported: u32) -> Result<(), Refusal> {
+        if supported < self.level {
+            return Err(Refusal::AgentTooOld { host: host.clone(), supported, current: self.level });
         }
         Ok(())
     }
@@ -209,13 +218,13 @@ impl Fleet {
         if self.level_limit() < level {
             return Err(Rejection::SystemBelowLevel.into());
         }
-        let reaches_level_4 = self.level < LEVEL_4 && LEVEL_4 <= level;
+        let reaches_level_4 = self.level < LEVEL_4 && level >= LEVEL_4;
         self.level = level;
         if reaches_level_4 {
             for service in self.services.values_mut().filter(|service| !service.rollouts.is_empty()) {
                 service.derive_lineage();
                 service.mark_ahead(|service, release| {
-                    service.migrations.get(&release.id).is_some_and(|known| known.undone)
+                    service.migrations.get(&release.id).is_some_and(|migrations| migrations.undone)
                         && service.will_migrate(release)
                 });
                 service.changed = writer.revision;

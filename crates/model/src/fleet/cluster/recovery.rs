@@ -27,6 +27,7 @@ const REVISION_ALIGNMENT: u64 = 1_000_000;
 /// The minimum number of revisions to skip, because the lost majority may have used them.
 const MIN_REVISION_GAP: u64 = 100_000;
 const PREDECESSORS_KEPT: usize = 16;
+/// Means that the host has sent no report since the recovery. The text is stored in the replicated state.
 const AWAITING_REPORT_REASON: &str = "the cluster was rebuilt, and the host has not told since";
 
 /// A cluster that this one was rebuilt from.
@@ -48,22 +49,22 @@ pub struct RebuildParams {
     /// The highest incarnation seen on any host. The new one will be higher.
     pub newest: Incarnation,
     /// A random number that makes this recovery's fences unique.
-    pub drawn: u32,
+    pub nonce: u32,
     /// Hosts whose disks the operator has declared lost. They are removed, so their names can be reused.
-    pub gone: BTreeSet<HostId>,
+    pub lost_hosts: BTreeSet<HostId>,
     /// The time of the recovery, for display.
     pub at: WallTime,
 }
 
 impl Fleet {
     /// Turns this state into the initial state of a new cluster.
-    pub fn rebuild(&mut self, how: RebuildParams) {
-        let RebuildParams { from, newest, drawn, gone, at } = how;
-        let from = Predecessor { by: self.recorded(&from.by), ..from };
-        self.incarnation = self.incarnation.max(newest).next(drawn);
+    pub fn rebuild(&mut self, params: RebuildParams) {
+        let RebuildParams { from, newest, nonce, lost_hosts, at } = params;
+        let from = Predecessor { by: self.stored_operator(&from.by), ..from };
+        self.incarnation = self.incarnation.max(newest).next(nonce);
         self.revision = first_revision_after(self.revision.max(from.last));
         // This cluster continues, so cancel any pending replacement.
-        self.gives_way = None;
+        self.replaced_by = None;
         let mut writer = EventWriter::new(self.revision, self.incarnation, at);
         writer.emit(
             None,
@@ -77,7 +78,7 @@ impl Fleet {
                 context.rebuild(&from);
             }
         }
-        for host in &gone {
+        for host in &lost_hosts {
             // An unknown host needs no removal.
             let _ = self.depart(host, &Evidence::Removed(from.by.clone()), &mut writer);
         }
@@ -91,15 +92,15 @@ impl Fleet {
 /// The first revision of a cluster recovered at `last`. Revisions identify rollouts and order events, so any that the
 /// old cluster may have used are skipped.
 fn first_revision_after(last: Revision) -> Revision {
-    let least = last.0.saturating_add(MIN_REVISION_GAP);
-    Revision(least.div_ceil(REVISION_ALIGNMENT).saturating_mul(REVISION_ALIGNMENT))
+    let min = last.0.saturating_add(MIN_REVISION_GAP);
+    Revision(min.div_ceil(REVISION_ALIGNMENT).saturating_mul(REVISION_ALIGNMENT))
 }
 
 impl ServiceContext<'_> {
     fn rebuild(&mut self, from: &Predecessor) {
         self.touch();
-        // The lost part of the log may have added the service again, and it may have new data.
-        // Finished removals delete nothing more, and record which data is left.
+        // Cancel unfinished removals: the lost part of the log may have added the service again, with new data.
+        // Keep finished removals, which delete nothing more and record which data is left.
         self.service.removals.retain(|_, removal| removal.is_done());
         self.mark_hosts_unknown();
         let granted = self
@@ -113,7 +114,7 @@ impl ServiceContext<'_> {
             self.mark_release_migrations_unknown(&release, from);
         }
         let next = self.service.next().and_then(|next| next.target.as_ref());
-        let in_use: Vec<Release> = self.service.wanted().into_iter().chain(next).cloned().collect();
+        let in_use: Vec<Release> = self.service.wanted_releases().into_iter().chain(next).cloned().collect();
         for release in in_use {
             self.presume_applied(&release);
         }
@@ -124,14 +125,14 @@ impl ServiceContext<'_> {
     fn mark_hosts_unknown(&mut self) {
         let hosts: Vec<HostId> = self.members().map(|(host, _)| host.clone()).collect();
         for host in &hosts {
-            let Ok(here) = self.host_mut(host) else { continue };
-            if let Some(change) = &mut here.change
+            let Ok(host_service) = self.host_mut(host) else { continue };
+            if let Some(change) = &mut host_service.change
                 && change.phase == PhaseKind::Granted
             {
                 change.phase = PhaseKind::Draining;
             }
-            here.availability = Availability::Unknown;
-            here.out_reason = Some(AWAITING_REPORT_REASON.into());
+            host_service.availability = Availability::Unknown;
+            host_service.out_reason = Some(AWAITING_REPORT_REASON.into());
             let kind = EventKind::Availability {
                 availability: Availability::Unknown,
                 reason: AWAITING_REPORT_REASON.into(),
@@ -147,19 +148,20 @@ impl ServiceContext<'_> {
         let state = MigrationState::Running { host: lock.host.clone(), started: true };
         if lock.task == Task::Contract {
             self.set_contract_state(state);
-        } else if let Some(known) =
+        } else if let Some(migrations) =
             self.service.migrations.get_mut(&lock.release.id).filter(|_| lock.task == Task::Migrate)
         {
-            Arc::make_mut(known).set(&lock.host, state);
+            Arc::make_mut(migrations).set(&lock.host, state);
         }
     }
 
     /// All known releases with a migration. Includes those of ended rollouts, which may have been pushed again.
     fn migrating_releases(&self) -> Vec<Release> {
         let targets = self.service.rollouts.values().filter_map(|rollout| rollout.target.as_ref());
-        let known = targets.chain(&self.service.completed).filter(|release| release.migrates);
-        let known: BTreeMap<&ReleaseId, &Release> = known.map(|release| (&release.id, release)).collect();
-        known.into_values().cloned().collect()
+        let releases = targets.chain(&self.service.completed).filter(|release| release.migrates);
+        let releases: BTreeMap<&ReleaseId, &Release> =
+            releases.map(|release| (&release.id, release)).collect();
+        releases.into_values().cloned().collect()
     }
 
     /// P2: marks the release's unstarted migrations as unknown, because they may have started in the lost log.
@@ -179,10 +181,11 @@ impl ServiceContext<'_> {
         fence: Fence,
         release: &Release,
     ) {
-        let known = self.service.migrations.get(&release.id);
-        let known =
-            known.is_some_and(|known| known.per == MigratePer::Fleet || known.hosts.contains_key(host));
-        if known || fence.incarnation == self.writer.fence().incarnation {
+        let migrations = self.service.migrations.get(&release.id);
+        let is_recorded = migrations.is_some_and(|migrations| {
+            migrations.per == MigratePer::Fleet || migrations.hosts.contains_key(host)
+        });
+        if is_recorded || fence.incarnation == self.writer.fence().incarnation {
             return;
         }
         let reason = format!("{host} was granted it under fence {fence}, before this cluster was rebuilt");
@@ -200,9 +203,10 @@ impl ServiceContext<'_> {
         self.service
             .migrations
             .entry(release.id.clone())
-            .or_insert_with(|| Migrations::of_release(release, per).into());
-        let (host_named, reason) = (host.clone(), reason.to_owned());
-        let state = MigrationState::Unknown { host: host_named, reason, tail: "".into() };
+            .or_insert_with(|| Migrations::for_release(release, per).into());
+        let host_id = host.clone();
+        let reason = reason.to_owned();
+        let state = MigrationState::Unknown { host: host_id, reason, tail: "".into() };
         self.set_migration_state(release, host, state);
     }
 

@@ -21,21 +21,21 @@ impl Fleet {
         if by.reason.trim().is_empty() {
             return Err(Refusal::ReasonMissing);
         }
-        if let Some((service, _)) = self.services.iter().find(|(_, known)| !known.rollouts.is_empty()) {
+        if let Some((service, _)) = self.services.iter().find(|(_, existing)| !existing.rollouts.is_empty()) {
             return Err(Rejection::ClusterInUse { service: service.clone(), to: to.clone() }.into());
         }
-        self.gives_way = Some(to.clone());
+        self.replaced_by = Some(to.clone());
         Ok(Reply::Done)
     }
 
-    /// Completes a restored backup with what the cluster that it replaces has adopted. `taken` is the backup's position.
+    /// Adds the state that the `replaced` cluster has adopted to a restored backup.
     /// Otherwise the hosts would return to the backup's releases, and delete the secrets that it lacks.
-    pub fn keep_adopted(&mut self, replaced: &Self, taken: Fence) {
+    pub fn keep_adopted(&mut self, replaced: &Self, backup_position: Fence) {
         if !replaced.has_adopted {
             return;
         }
         for (host, record) in replaced.present() {
-            if self.hosts.get(host).is_none_or(|known| known.departed.is_some()) {
+            if self.hosts.get(host).is_none_or(|existing| existing.departed.is_some()) {
                 self.hosts.insert(host.clone(), record.clone().into());
             }
         }
@@ -43,11 +43,11 @@ impl Fleet {
         for (name, adopted) in &replaced.services {
             let restored = self.services.entry(name.clone()).or_default();
             restored.mixed |= adopted.mixed;
-            // A removal ends the adoption, so `catch_up_to` does not see it.
+            // Copy removals here: a removed service has no adoption record, so it never reaches `catch_up_to` below.
             restored.keep_removals(adopted);
             let Some(adoption) = &adopted.adoption else { continue };
             let Ok(mut context) = self.context(name, &mut writer) else { continue };
-            let is_newer = adoption.checkpoint.position() > taken;
+            let is_newer = adoption.checkpoint.position() > backup_position;
             if is_newer {
                 context.catch_up_to(adopted, adoption);
             }
@@ -55,7 +55,7 @@ impl Fleet {
             if is_newer || adopted.secrets.current >= context.service.secrets.current {
                 context.keep_secrets(&adopted.secrets);
             }
-            // The backup may be older than the jobs, and than their hosts.
+            // The backup may predate these jobs, and the hosts that run them.
             context.service.jobs.extend(adopted.jobs.clone());
             context.reset_jobs_after_recovery();
         }
@@ -63,7 +63,7 @@ impl Fleet {
 
     /// Fails if this cluster is marked for replacement, because anything it accepts would be lost.
     pub(in crate::fleet) fn check_not_replaced(&self) -> Result<(), Refusal> {
-        self.gives_way.as_ref().map_or(Ok(()), |to| Err(Refusal::GivesWay { to: to.clone() }))
+        self.replaced_by.as_ref().map_or(Ok(()), |to| Err(Refusal::BeingReplaced { to: to.clone() }))
     }
 }
 
@@ -74,7 +74,7 @@ impl Service {
         if replaced.data_owner.is_some() {
             self.data_owner.clone_from(&replaced.data_owner);
         }
-        // A service that the backup has deployed comes back with it.
+        // The service stays removed only if the backup has no deployment of it. Otherwise the backup restores it.
         if replaced.is_removed && self.completed.is_empty() && self.rollouts.is_empty() {
             self.is_removed = true;
             self.stopped.clone_from(&replaced.stopped);
@@ -86,7 +86,9 @@ impl ServiceContext<'_> {
     /// Moves a restored service to the newer state that its hosts had.
     fn catch_up_to(&mut self, adopted: &Service, adoption: &Adoption) {
         let service = &mut *self.service;
-        service.completed.retain(|known| adopted.completed.iter().all(|release| release.id != known.id));
+        service
+            .completed
+            .retain(|existing| adopted.completed.iter().all(|release| release.id != existing.id));
         service.completed.extend(adopted.completed.iter().cloned());
         for release in &adopted.completed {
             service.quarantine.remove(&release.id);
@@ -102,12 +104,14 @@ impl ServiceContext<'_> {
             service.channels.clone_from(&adopted.channels);
             service.channels.values_mut().for_each(|channel| channel.at = self.writer.revision);
         }
-        for (release, known) in &adopted.migrations {
-            let is_unknown = known.states().all(|(_, state)| matches!(state, MigrationState::Unknown { .. }));
+        for (release, migrations) in &adopted.migrations {
+            let is_unknown =
+                migrations.states().all(|(_, state)| matches!(state, MigrationState::Unknown { .. }));
             let restored = service.migrations.get(release);
-            let is_same = restored.is_some_and(|it| it.fleet == known.fleet && it.hosts == known.hosts);
-            if restored.is_none() || known.undone || !(is_unknown || is_same) {
-                service.migrations.insert(release.clone(), known.clone());
+            let is_same =
+                restored.is_some_and(|it| it.fleet == migrations.fleet && it.hosts == migrations.hosts);
+            if restored.is_none() || migrations.undone || !(is_unknown || is_same) {
+                service.migrations.insert(release.clone(), migrations.clone());
             }
         }
         for partner in &adopted.database.partners {
@@ -126,7 +130,7 @@ impl ServiceContext<'_> {
         let secrets = &mut self.service.secrets;
         secrets.add_versions(&adopted.versions);
         secrets.staged.clone_from(&adopted.staged);
-        secrets.forgotten = adopted.forgotten;
+        secrets.lost_version = adopted.lost_version;
         self.adopt_secrets(adopted.current);
         for rollout in [self.service.active, self.service.next].into_iter().flatten() {
             self.update_secrets(rollout);

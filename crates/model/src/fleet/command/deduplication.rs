@@ -24,7 +24,8 @@ pub(in crate::fleet) struct Proposals {
 struct ReplyCache {
     last: Revision,
     /// Replies up to this sequence number have been evicted.
-    floor: u64,
+    #[serde(rename = "floor")]
+    evicted_until: u64,
     replies: BTreeMap<u64, Reply>,
 }
 
@@ -32,7 +33,7 @@ impl Proposals {
     /// The first reply to this proposal, if it was applied before.
     pub(in crate::fleet) fn cached_reply(&self, command: &Command) -> Option<Reply> {
         let cache = self.proposers.get(command.proposer.as_str())?;
-        if command.sequence <= cache.floor {
+        if command.sequence <= cache.evicted_until {
             return Some(Reply::Refused(Refusal::Outdated {
                 assumed: format!("proposal {} is new", command.sequence),
                 actual: format!("{} later ones were answered", cache.replies.len()),
@@ -46,12 +47,12 @@ impl Proposals {
         let cache = Arc::make_mut(cache);
         cache.last = revision;
         cache.replies.insert(command.sequence, reply.clone());
-        while REPLIES_KEPT < cache.replies.len() {
-            if let Some((floor, _)) = cache.replies.pop_first() {
-                cache.floor = floor;
+        while cache.replies.len() > REPLIES_KEPT {
+            if let Some((evicted_until, _)) = cache.replies.pop_first() {
+                cache.evicted_until = evicted_until;
             }
         }
-        if PROPOSERS_KEPT < self.proposers.len() {
+        if self.proposers.len() > PROPOSERS_KEPT {
             let oldest = self.proposers.iter().min_by_key(|(_, cache)| cache.last);
             if let Some(oldest) = oldest.map(|(name, _)| name.clone()) {
                 self.proposers.remove(&oldest);

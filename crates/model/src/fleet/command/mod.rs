@@ -28,7 +28,8 @@ pub struct Command {
     pub sequence: u64,
     /// The time of the proposal, for display.
     pub at: WallTime,
-    pub act: Act,
+    #[serde(rename = "act")]
+    pub mutation: Mutation,
 }
 
 /// The operation that a command performs.
@@ -38,7 +39,7 @@ pub struct Command {
     clippy::large_enum_variant,
     reason = "few acts are in memory at a time, and a box would prevent nested patterns"
 )]
-pub enum Act {
+pub enum Mutation {
     /// Registers a host and its services. Sent each time the agent starts.
     Enrol(Enrolment),
     /// Removes a host from the fleet.
@@ -47,7 +48,8 @@ pub enum Act {
         evidence: Evidence,
     },
     /// The host's status reports have timed out, so its availability becomes unknown.
-    Silent {
+    #[serde(rename = "silent")]
+    MarkSilent {
         host: HostId,
     },
     Report {
@@ -70,7 +72,8 @@ pub enum Act {
         step: JobStep,
     },
     /// A request from an operator or CI.
-    Ask {
+    #[serde(rename = "ask")]
+    Request {
         service: ServiceName,
         by: Operator,
         request: Request,
@@ -90,7 +93,8 @@ pub enum Act {
         level: u32,
     },
     /// Marks this cluster for replacement by a lost one that is being restored from a backup. Later requests are refused.
-    GiveWay {
+    #[serde(rename = "give_way")]
+    MarkReplaced {
         /// The lost cluster.
         to: ClusterId,
         by: Operator,
@@ -123,14 +127,14 @@ pub enum Act {
     },
 }
 
-impl Act {
-    /// The operator who requested this act, if any.
+impl Mutation {
+    /// The operator who requested this mutation, if any.
     #[must_use]
     pub fn by(&self) -> Option<&Operator> {
         match self {
-            Self::Ask { by, .. }
+            Self::Request { by, .. }
             | Self::DrainHost { by, .. }
-            | Self::GiveWay { by, .. }
+            | Self::MarkReplaced { by, .. }
             | Self::RequireTls { by, .. }
             | Self::Ban { by, .. }
             | Self::LiftBan { by, .. }
@@ -144,9 +148,9 @@ impl Act {
     /// Sets the caller, unless one is already set.
     #[must_use]
     pub fn with_default_caller(mut self, caller: impl FnOnce() -> Caller) -> Self {
-        if let Self::Ask { by, .. }
+        if let Self::Request { by, .. }
         | Self::DrainHost { by, .. }
-        | Self::GiveWay { by, .. }
+        | Self::MarkReplaced { by, .. }
         | Self::RequireTls { by, .. }
         | Self::Ban { by, .. }
         | Self::LiftBan { by, .. }

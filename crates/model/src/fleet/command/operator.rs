@@ -42,21 +42,25 @@ impl Operator {
     }
 
     /// The verified caller, followed by the self-reported name if that differs. `apply` stores this text, so its
-    /// wording is frozen.
+    /// wording must not change.
     #[must_use]
     pub fn attribution(&self) -> String {
-        let typed = &self.name;
-        let Some(Caller { known_by, name, .. }) = self.caller.as_deref() else { return typed.clone() };
-        let verified = match known_by.as_str() {
+        let claimed = &self.name;
+        let Some(Caller { auth_method, name, .. }) = self.caller.as_deref() else { return claimed.clone() };
+        let verified = match auth_method.as_str() {
             // An agent is trusted to act for its cloud provider or a channel. Any other name is unverified.
-            "agent" if Initiator::of(self).is_some() || typed.starts_with("channel ") => {
-                return typed.clone();
+            "agent" if Initiator::from_operator(self).is_some() || claimed.starts_with("channel ") => {
+                return claimed.clone();
             }
             "agent" => format!("the agent of {name}"),
             "loopback" => format!("a user on {name}"),
             _ => name.clone(),
         };
-        if typed.is_empty() || *typed == verified { verified } else { format!("{verified} (as {typed})") }
+        if claimed.is_empty() || *claimed == verified {
+            verified
+        } else {
+            format!("{verified} (as {claimed})")
+        }
     }
 }
 
@@ -64,7 +68,8 @@ impl Operator {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Caller {
     /// The authentication method. Unrecognized values are preserved and displayed unchanged.
-    pub known_by: String,
+    #[serde(rename = "known_by")]
+    pub auth_method: String,
     /// The caller's name, as established by the authentication method.
     pub name: String,
     /// The ticket of a signed call. Present in the log, but not stored in the state.
@@ -74,19 +79,19 @@ pub struct Caller {
 
 impl Caller {
     #[must_use]
-    pub fn new(known_by: &str, name: impl Into<String>) -> Self {
-        Self { known_by: known_by.into(), name: name.into(), ticket: None }
+    pub fn new(auth_method: &str, name: impl Into<String>) -> Self {
+        Self { auth_method: auth_method.into(), name: name.into(), ticket: None }
     }
 
     /// A program on this host.
     #[must_use]
-    pub fn on(host: &HostId) -> Self {
+    pub fn loopback(host: &HostId) -> Self {
         Self::new("loopback", host.to_string())
     }
 
     /// An unauthenticated caller, identified only by its address.
     #[must_use]
-    pub fn at(address: IpAddr) -> Self {
+    pub fn from_address(address: IpAddr) -> Self {
         Self::new("address", address.to_string())
     }
 
@@ -99,12 +104,12 @@ impl Caller {
 
 impl fmt::Display for Caller {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { known_by, name, .. } = self;
-        match known_by.as_str() {
+        let Self { auth_method, name, .. } = self;
+        match auth_method.as_str() {
             "loopback" => write!(f, "on {name}"),
             "address" => write!(f, "from {name}"),
             "agent" => write!(f, "the agent of {name}"),
-            _ => write!(f, "{known_by} {name}"),
+            _ => write!(f, "{auth_method} {name}"),
         }
     }
 }

@@ -29,6 +29,7 @@ pub enum Rejection {
     HostBelowLevel { host: HostId, level: u32 },
     #[error("a host may have to go back to a system with an older agent")]
     SystemBelowLevel,
+    /// This cluster has had a rollout, so the restored cluster `to` cannot replace it.
     #[error("{service} was rolled out in this cluster, which does not give way to {to}")]
     ClusterInUse { service: ServiceName, to: ClusterId },
     #[error("this applies only to services")]
@@ -101,6 +102,7 @@ pub enum Rejection {
     AlarmNotArmed { alarm: String, rollout: RolloutId },
     #[error("no migration of {release} was ever started")]
     MigrationNeverStarted { release: ReleaseId },
+    /// No migration of the release is waiting for an operator's verdict.
     #[error("no migration of {release} waits for a word")]
     NothingToResolve { release: ReleaseId },
     #[error("new hosts would start the old release on the migrated database; push a fix, or roll back")]
@@ -109,6 +111,7 @@ pub enum Rejection {
         "the restored database lacks the migration of {release}; use `deployinator abort --leave --service {service}`, then push a release"
     )]
     MigrationUndone { release: ReleaseId, service: ServiceName },
+    /// The planner asked to give up a rollout that can still make progress.
     #[error("it can go on")]
     CanContinue,
     #[error("not every host came back")]

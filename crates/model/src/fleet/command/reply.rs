@@ -37,7 +37,7 @@ pub enum Refusal {
         floor: u32,
         /// The name of a backup that fits the release.
         backup: Option<String>,
-        /// Set if that backup is listed, which needs fleet level 4.
+        /// The restore to perform. Set only if the database's history lists that backup, which needs fleet level 4.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         restore: Option<Box<Restore>>,
     },
@@ -104,19 +104,22 @@ pub enum Refusal {
     #[error("the inventory reports host {host} as terminated, so its state directory cannot be reused")]
     Terminated { host: HostId },
     /// The host's agent does not support the current fleet level.
-    #[error("the agent of {host} supports fleet level {knows}, but the cluster is at {at}")]
+    #[error("the agent of {host} supports fleet level {supported}, but the cluster is at {current}")]
     AgentTooOld {
         host: HostId,
         /// The highest level that the agent supports.
-        knows: u32,
+        #[serde(rename = "knows")]
+        supported: u32,
         /// The fleet's current level.
-        at: u32,
+        #[serde(rename = "at")]
+        current: u32,
     },
     #[error("a reason is required for this override")]
     ReasonMissing,
-    /// This cluster is marked for replacement.
+    /// This cluster is marked for replacement by a restored cluster.
     #[error("this cluster has no rollouts, and is superseded by {to}, which is being rebuilt from a backup")]
-    GivesWay {
+    #[serde(rename = "gives_way")]
+    BeingReplaced {
         /// The lost cluster.
         to: ClusterId,
     },
@@ -169,7 +172,7 @@ impl Refusal {
 
     /// The stable name used in replies and output.
     #[must_use]
-    pub fn word(&self) -> &'static str {
+    pub fn label(&self) -> &'static str {
         match self {
             Self::UnknownService { .. } => "unknown service",
             Self::UnknownHost { .. } => "unknown host",
@@ -188,7 +191,7 @@ impl Refusal {
             Self::AgentTooOld { .. } => "agent too old",
             Self::AnotherHost { .. } => "another host",
             Self::ReasonMissing => "reason missing",
-            Self::GivesWay { .. } => "gives way",
+            Self::BeingReplaced { .. } => "gives way",
             Self::NotAllowed(_) => "not allowed",
             Self::SecondKey { .. } => "second key",
             Self::Stopped { .. } => "stopped",

@@ -10,7 +10,7 @@ use crate::{
         Availability, JobReport, Overlap, PhaseKind, Refusal, Rejection, RemovalState, Reply,
         context::ServiceContext,
     },
-    secrets::Held,
+    secrets::StoredSecrets,
     system::SystemReport,
 };
 
@@ -23,12 +23,14 @@ pub enum Report {
     /// Staging failed, and the host will retry.
     NotStaged { release: ReleaseId, reason: String },
     /// Corrects the recorded release, for example after the agent has started without its state.
-    Runs {
+    #[serde(rename = "runs")]
+    CurrentRelease {
         /// The host's current release, if any.
         release: Option<Release>,
     },
     /// The change enters another phase. The first transition, from `Granted`, requests permission to start.
-    Moved { fence: Fence, from: PhaseKind, to: PhaseKind, reason: Option<String> },
+    #[serde(rename = "moved")]
+    PhaseChanged { fence: Fence, from: PhaseKind, to: PhaseKind, reason: Option<String> },
     /// The new release failed, and the host is reverting.
     Failed { fence: Fence, failure: Failure },
     /// The change is done: in service and soaked. Frees the slot.
@@ -65,12 +67,13 @@ pub enum Report {
         tail: Arc<str>,
         /// The release that this report is about. A delayed report must not count against a newer release.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        of: Option<ReleaseId>,
+        #[serde(rename = "of")]
+        release: Option<ReleaseId>,
     },
     /// The host's second port or retiring release has changed.
     Overlap(Overlap),
     /// The secrets that the host has.
-    Secrets(Held),
+    Secrets(StoredSecrets),
     /// The result of deleting a removed service.
     Removal { id: Revision, state: RemovalState },
     /// The start or end of a job.
@@ -98,8 +101,10 @@ impl Report {
             Self::Removal { .. } => "on its removal".to_owned(),
             Self::Job(_) => "on a job".to_owned(),
             Self::System(_) => "on its system".to_owned(),
-            Self::Runs { .. } => "on what it runs".to_owned(),
-            Self::Moved { fence, from, to, .. } => format!("that change {fence} went from {from} to {to}"),
+            Self::CurrentRelease { .. } => "on what it runs".to_owned(),
+            Self::PhaseChanged { fence, from, to, .. } => {
+                format!("that change {fence} went from {from} to {to}")
+            }
             Self::Failed { fence, .. } => format!("that change {fence} failed"),
             Self::Changed { fence } | Self::HandedOff { fence, .. } => format!("that change {fence} is done"),
             Self::Reverted { fence } => format!("that change {fence} was taken back"),
@@ -137,7 +142,8 @@ pub enum Cause {
     /// The release exited or failed its probe. During its rollout, this counts toward a quarantine.
     Release,
     /// The cloud, load balancer, host or operator. Never causes a quarantine.
-    Surroundings,
+    #[serde(rename = "surroundings")]
+    Infrastructure,
 }
 
 /// How a release failed on a host.
@@ -168,9 +174,9 @@ impl ServiceContext<'_> {
             _ if self.name.is_system() => {
                 return Err(Rejection::ServiceReportForSystem.into());
             }
-            Report::Runs { release } => self.on_running_release(host, release.as_ref())?,
-            Report::Moved { fence, from, to, reason } => {
-                self.on_moved(host, *fence, *from, *to, reason.as_ref())?;
+            Report::CurrentRelease { release } => self.on_running_release(host, release.as_ref())?,
+            Report::PhaseChanged { fence, from, to, reason } => {
+                self.on_phase_changed(host, *fence, *from, *to, reason.as_ref())?;
             }
             Report::Failed { fence, failure } => self.on_failed(host, *fence, failure)?,
             Report::Changed { fence } => self.on_changed(host, *fence)?,
@@ -183,11 +189,11 @@ impl ServiceContext<'_> {
             Report::Stuck { fence, failure } => self.on_stuck(host, *fence, failure)?,
             Report::Abandoned { fence, reason } => self.on_abandoned(host, *fence, reason)?,
             Report::Parked { fence } => self.on_parked(host, *fence)?,
-            Report::Availability { availability, cause, reason, tail, of } => {
-                self.on_availability(host, *availability, (*cause, of.as_ref()), reason, tail)?;
+            Report::Availability { availability, cause, reason, tail, release } => {
+                self.on_availability(host, *availability, (*cause, release.as_ref()), reason, tail)?;
             }
             Report::Job(report) => self.on_job_report(host, report)?,
-            Report::Secrets(held) => self.on_secrets(host, held)?,
+            Report::Secrets(inventory) => self.on_secrets(host, inventory)?,
             Report::Overlap(overlap) => self.on_overlap(host, overlap)?,
             Report::MigrationStarted { fence } => self.migration_started(host, *fence)?,
             Report::MigrationEnded { fence, end, tail } => self.migration_ended(host, *fence, end, tail)?,

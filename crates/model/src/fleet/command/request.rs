@@ -219,7 +219,7 @@ impl ServiceContext<'_> {
             Request::Resume => self.resume_all(by),
             Request::Abort { leave } => self.abort(*leave, by),
             Request::SetPolicy { policy } => self.set_policy(policy, by),
-            Request::SetFirstPolicy { policy } if self.service.takes_first_policy() => {
+            Request::SetFirstPolicy { policy } if self.service.accepts_first_policy() => {
                 self.set_policy(policy, by)
             }
             Request::SetFirstPolicy { .. } => Ok(Reply::Done),

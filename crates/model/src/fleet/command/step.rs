@@ -25,11 +25,11 @@ pub enum Step {
     },
     /// Give a host the migration lock for the waiting `bin/contract`.
     GrantContract { host: HostId },
-    /// Record that the start gates were passed, without starting a wave. Used if the first wave extends an earlier
-    /// push's canary, and so must also wait for the wave gates.
+    /// Record that the start gates were passed, without starting a wave. Used if an earlier push has left canary hosts,
+    /// and the first wave would update further hosts. That wave must then also wait for the wave gates.
     PassStart { rollout: RolloutId },
-    /// Record whether gates hold a rollout before the first host of a wave. A rollback depends on it, and only the leader
-    /// knows the windows and alarms.
+    /// Record whether gates block a rollout before the first host of a wave. `apply` needs this to decide a rollback,
+    /// but only the leader knows the state of windows and alarms.
     SetHeld { rollout: RolloutId, is_held: bool },
     /// End the staging phase.
     EndStaging {

@@ -47,14 +47,14 @@ impl ServiceContext<'_> {
     pub(in crate::fleet) fn schedule_contract(&mut self, rollout: RolloutId, release: &Release) {
         let generation = release.generation();
         let is_waiting = |it: &Contract| it.state == MigrationState::Never;
-        let contracts = release.has_contract();
+        let has_contract = release.has_contract();
         self.service
             .contract
-            .take_if(|it| generation < it.release.generation() || (!contracts && is_waiting(it)));
-        if !contracts {
+            .take_if(|it| generation < it.release.generation() || (!has_contract && is_waiting(it)));
+        if !has_contract {
             self.withdraw_contract(rollout, generation);
         }
-        if !contracts
+        if !has_contract
             || self.service.is_migration_undone(release)
             || generation <= self.service.database.contracted
         {
@@ -70,18 +70,20 @@ impl ServiceContext<'_> {
             }
             return;
         }
-        let (backs_up, mut is_taken) = (self.view().has_backup_hosts(self.name), false);
+        let backs_up = self.view().has_backup_hosts(self.name);
+        let mut partner_has_contract = false;
         self.for_partners(|partner| {
             let takes_over = backs_up && !partner.view().has_backup_hosts(partner.name);
             partner
                 .service
                 .contract
                 .take_if(|it| takes_over && is_waiting(it) && it.release.generation() == generation);
-            is_taken |=
+            partner_has_contract |=
                 partner.service.contract.as_ref().is_some_and(|it| it.release.generation() == generation);
         });
-        let (release, state) = (release.clone(), MigrationState::Never);
-        self.service.contract = (!is_taken).then_some(Contract {
+        let release = release.clone();
+        let state = MigrationState::Never;
+        self.service.contract = (!partner_has_contract).then_some(Contract {
             release,
             rollout,
             state,
@@ -140,7 +142,7 @@ impl ServiceContext<'_> {
         let release = contract.release.clone();
         if state != MigrationState::Succeeded {
             contract.state = state;
-            // Services that became partners later may each have scheduled this contract.
+            // Drop the partners' copies of this contract, which they may have scheduled before they shared the database.
             return self.for_partners(|partner| {
                 drop(
                     partner
@@ -160,7 +162,7 @@ impl ServiceContext<'_> {
             database.contracted = database.contracted.max(generation);
             database.history.unfinished.contracts.retain(|due| generation < due.generation);
         });
-        self.for_sharing(|context| {
+        self.for_self_and_partners(|context| {
             context.service.contract.take_if(|contract| contract.release.generation() <= generation);
             context.prune_staged();
         });
@@ -175,7 +177,7 @@ impl ServiceContext<'_> {
     /// Skips the remaining delay of the contract on this service's database.
     pub(in crate::fleet) fn request_contract(&mut self, by: &Operator) -> Result<Reply, Refusal> {
         let mut result = Err(nothing_to_contract());
-        self.for_sharing(|context| match &mut context.service.contract {
+        self.for_self_and_partners(|context| match &mut context.service.contract {
             Some(Contract {
                 state: state @ (MigrationState::Failed { .. } | MigrationState::Unknown { .. }),
                 release,
@@ -184,13 +186,17 @@ impl ServiceContext<'_> {
                 result = result.clone().or(Err(Rejection::ContractUnresolved {
                     service: context.name.clone(),
                     release: release.id.clone(),
-                    state: state.word().into(),
+                    state: state.label().into(),
                 }
                 .into()));
             }
             Some(contract) => {
                 contract.requested = true;
-                context.emit(None, None, EventKind::Asked { what: "contract".into(), by: by.clone() });
+                context.emit(
+                    None,
+                    None,
+                    EventKind::OperatorAction { action: "contract".into(), by: by.clone() },
+                );
                 result = Ok(Reply::Done);
             }
             None => (),
@@ -219,7 +225,8 @@ impl ServiceContext<'_> {
         let view = self.view();
         // A failed backup does not raise the floor, so hosts may be running an older generation again.
         if verdict == Verdict::Succeeded
-            && let Err(obstacle) = view.sharing().try_for_each(|named| view.check_service(named, generation))
+            && let Err(obstacle) =
+                view.database_services().try_for_each(|entry| view.check_service(entry, generation))
         {
             return Some(Err(obstacle.into()));
         }
@@ -229,8 +236,8 @@ impl ServiceContext<'_> {
             Verdict::Retry => MigrationState::Never,
         };
         self.service.contract.as_mut()?.requested = true;
-        let what = format!("resolve the contract as {}", stored_text::verdict_text(verdict));
-        self.emit(None, None, EventKind::Asked { what, by: by.clone() });
+        let action = format!("resolve the contract as {}", stored_text::verdict_text(verdict));
+        self.emit(None, None, EventKind::OperatorAction { action, by: by.clone() });
         self.emit(
             None,
             None,
@@ -249,13 +256,16 @@ impl ServiceContext<'_> {
             is_covered || matches!(it.state, MigrationState::Running { .. })
         };
         if !self.service.allows(release)
-            || self.view().sharing().any(|(_, service)| service.contract.as_ref().is_some_and(is_known))
+            || self
+                .view()
+                .database_services()
+                .any(|(_, service)| service.contract.as_ref().is_some_and(is_known))
         {
             return;
         }
         let Some(host) = self.members().next().map(|(host, _)| host.clone()) else { return };
-        let (reason, rollout) =
-            ("the cluster was rebuilt, and it may have run before".into(), RolloutId(self.writer.revision.0));
+        let reason = "the cluster was rebuilt, and it may have run before".into();
+        let rollout = RolloutId(self.writer.revision.0);
         let state = MigrationState::Unknown { host, reason, tail: "".into() };
         self.service.contract = Some(Contract {
             release: release.clone(),

@@ -33,17 +33,17 @@ impl Change {
 
 impl Rollout {
     /// Whether the host is stopped or stuck, counts against the budget, and would otherwise have to wait for a later wave.
-    pub(crate) fn may_swap_in(&self, host: &HostId, here: &HostService) -> bool {
+    pub(crate) fn may_swap_in(&self, host: &HostId, host_service: &HostService) -> bool {
         let waits = match self.parts.get(host) {
             None | Some(Part { state: PartState::Dropped, .. }) => {
-                self.downtime.stopped && !self.takes_joiners() && !self.is_undo()
+                self.downtime.stopped && !self.accepts_joiners() && !self.is_undo()
             }
             Some(part) => *part == Part { wave: None, state: PartState::Pending },
         };
-        let is_stopped = here.current.is_none() && here.availability == Availability::Out;
-        let is_free = is_stopped && here.change.is_none() && here.parked.is_none();
-        here.counts_toward_capacity()
-            && if self.takes_over(here) { waits || !self.has_host(host) } else { waits && is_free }
+        let is_stopped = host_service.current.is_none() && host_service.availability == Availability::Out;
+        let is_free = is_stopped && host_service.change.is_none() && host_service.parked.is_none();
+        host_service.counts_toward_capacity()
+            && if self.takes_over(host_service) { waits || !self.has_host(host) } else { waits && is_free }
     }
 }
 
@@ -57,7 +57,7 @@ impl Service {
     /// Whether a downtime keeps a drained host from starting `release` again.
     pub(in crate::fleet) fn keeps_down(&self, release: &Release) -> bool {
         let is_starting =
-            |it: &Rollout| it.target.as_ref() == Some(release) && (0 < it.waves || !it.downtime.requested);
+            |it: &Rollout| it.target.as_ref() == Some(release) && (it.waves > 0 || !it.downtime.requested);
         self.is_down() && !self.active().is_some_and(is_starting)
     }
 
@@ -75,12 +75,12 @@ impl Service {
         })
     }
 
-    /// The slot limit for a host that converges. Hosts that a downtime has stopped return together, even if a
-    /// drained host has the only slot.
-    pub(crate) fn converge_slots(&self, here: &HostService, max_unavailable: u32) -> u32 {
+    /// The slot limit for a host that returns to the completed release outside a rollout. There is no limit for hosts
+    /// that a downtime has stopped, so they all start together, even if a drained host holds the only slot.
+    pub(crate) fn converge_slots(&self, host_service: &HostService, max_unavailable: u32) -> u32 {
         let newest = self.rollouts.values().next_back().map(AsRef::as_ref);
         let had_downtime = self.active().into_iter().chain(newest).any(|it| it.downtime.requested);
-        if had_downtime && here.current.is_none() { u32::MAX } else { max_unavailable }
+        if had_downtime && host_service.current.is_none() { u32::MAX } else { max_unavailable }
     }
 
     /// Whether an earlier run of the migration needs an operator's verdict. No host is stopped until the verdict is given.
@@ -92,6 +92,7 @@ impl Service {
 }
 
 impl ServiceContext<'_> {
+    /// Runs `work` for the rollout and its companions: the rollouts of other services that stop and migrate with it.
     pub(in crate::fleet) fn for_companions(
         &mut self,
         id: RolloutId,
@@ -131,17 +132,17 @@ impl ServiceContext<'_> {
         replaces: &HostId,
     ) -> Result<(), Refusal> {
         let rollout = self.rollout(id)?;
-        let in_turn = Part { wave: Some(rollout.waves.saturating_sub(1)), state: PartState::Pending };
+        let pending_in_wave = Part { wave: Some(rollout.waves.saturating_sub(1)), state: PartState::Pending };
         if self.level < LEVEL_3
             || rollout.phase != RolloutPhase::Rolling
-            || rollout.parts.get(replaces) != Some(&in_turn)
+            || rollout.parts.get(replaces) != Some(&pending_in_wave)
             || !rollout.may_swap_in(host, self.host(host)?)
         {
             return Err(Rejection::CannotSwap { host: host.clone(), replaces: replaces.clone() }.into());
         }
         let parts = &mut self.rollout_mut(id)?.parts;
         parts.insert(replaces.clone(), Part { wave: None, state: PartState::Pending });
-        parts.insert(host.clone(), in_turn);
+        parts.insert(host.clone(), pending_in_wave);
         self.touch();
         Ok(())
     }
@@ -169,14 +170,14 @@ impl ServiceContext<'_> {
         }
     }
 
-    /// Recomputes the parts of hosts that already had the release. The downtime stopped them too, so they must start again.
+    /// Resets the progress of hosts that already had the release. The downtime stopped them too, so they must restart.
     pub(in crate::fleet) fn reopen_parts(&mut self, id: RolloutId) -> Result<(), Refusal> {
         let rollout = self.rollout(id)?;
-        let mut now = self.initial_parts(rollout.target.as_ref(), rollout.kind);
+        let mut fresh_parts = self.initial_parts(rollout.target.as_ref(), rollout.kind);
         for (host, part) in
             self.rollout_mut(id)?.parts.iter_mut().filter(|(_, it)| it.state == PartState::Changed)
         {
-            *part = now.remove(host).unwrap_or(Part { wave: None, state: PartState::Dropped });
+            *part = fresh_parts.remove(host).unwrap_or(Part { wave: None, state: PartState::Dropped });
         }
         Ok(())
     }
@@ -193,7 +194,9 @@ impl ServiceContext<'_> {
             let parked: Vec<HostId> =
                 context.members().filter(|(_, it)| it.is_parked()).map(|(host, _)| host.clone()).collect();
             for host in parked {
-                if let Some(change) = context.host_mut(&host).ok().and_then(|here| here.change.as_mut()) {
+                if let Some(change) =
+                    context.host_mut(&host).ok().and_then(|host_service| host_service.change.as_mut())
+                {
                     change.to = None;
                 }
             }

@@ -14,7 +14,8 @@ impl Service {
         if self.allows(release) {
             return Ok(());
         }
-        let (floor, backup) = (self.database.floor.generation, self.floor_backup_for(release));
+        let floor = self.database.floor.generation;
+        let backup = self.floor_backup_for(release);
         let restore = Some(self.restore_for(release)).filter(|restore| restore.backup.is_some());
         let backup =
             restore.as_ref().and_then(|restore| restore.backup.as_ref()).map_or(backup, |it| it.name.clone());
@@ -41,13 +42,17 @@ impl ServiceContext<'_> {
         release: &Release,
         stopping: &[ServiceName],
     ) -> Result<(), Refusal> {
-        let (view, tolerates) = (self.view(), release.tolerates());
-        let is_old = |here: &HostService, _| {
-            let is_reachable = here.excluded.is_none() && here.availability != Availability::Unknown;
-            is_reachable && here.current.as_ref().is_some_and(|current| current.generation() < tolerates)
+        let view = self.view();
+        let tolerates = release.tolerates();
+        let is_old = |host_service: &HostService, _| {
+            let is_reachable =
+                host_service.excluded.is_none() && host_service.availability != Availability::Unknown;
+            is_reachable
+                && host_service.current.as_ref().is_some_and(|current| current.generation() < tolerates)
         };
-        let mut running = view.sharing().filter(|(name, it)| !stopping.contains(name) && !it.policy.downtime);
-        match running.try_for_each(|named| view.check_hosts(named, is_old)) {
+        let mut running =
+            view.database_services().filter(|(name, it)| !stopping.contains(name) && !it.policy.downtime);
+        match running.try_for_each(|entry| view.check_hosts(entry, is_old)) {
             Err(Obstacle::OldRelease { host, service, release: running }) => {
                 Err(Refusal::NotTolerated { tolerates, host, service, running })
             }
@@ -56,14 +61,14 @@ impl ServiceContext<'_> {
     }
 
     pub(super) fn update_database(&mut self, update: impl Fn(&mut Database)) {
-        self.for_sharing(|context| {
+        self.for_self_and_partners(|context| {
             update(&mut context.service.database);
             context.touch();
         });
     }
 
     pub(in crate::fleet) fn set_floor(&mut self, floor: &Floor) {
-        self.for_sharing(|context| {
+        self.for_self_and_partners(|context| {
             if context.service.database.floor == *floor {
                 return;
             }
@@ -87,12 +92,12 @@ impl ServiceContext<'_> {
     pub(in crate::fleet) fn raise_floor(
         &mut self,
         generation: u32,
-        by: &Release,
+        raised_by: &Release,
         backup: Option<String>,
     ) -> Option<Floor> {
         let before =
             Some(self.service.database.floor.clone()).filter(|floor| floor.generation < generation)?;
-        self.set_floor(&Floor { generation, raised_by: Some(by.id.clone()), backup });
+        self.set_floor(&Floor { generation, raised_by: Some(raised_by.id.clone()), backup });
         Some(before)
     }
 
@@ -109,11 +114,12 @@ impl ServiceContext<'_> {
     }
 
     /// Detects a stale backup: after a recovery, a host reports a release that the cluster does not expect.
-    pub(in crate::fleet) fn learn_from_running(&mut self, host: &HostId, release: &Release) {
+    pub(in crate::fleet) fn reconcile_running_release(&mut self, host: &HostId, release: &Release) {
         let was_rebuilt = self.writer.fence().incarnation != Incarnation::default();
         // A known release may have been pushed again in the lost part of the log.
-        let is_unexpected = self.host(host).is_ok_and(|here| here.availability == Availability::Unknown)
-            && self.service.wanted().iter().all(|wanted| wanted.id != release.id);
+        let is_unexpected =
+            self.host(host).is_ok_and(|host_service| host_service.availability == Availability::Unknown)
+                && self.service.wanted_releases().iter().all(|wanted| wanted.id != release.id);
         if was_rebuilt && (is_unexpected || self.service.release(&release.id).is_none()) {
             self.presume_applied(release);
         }

@@ -21,7 +21,7 @@ pub struct History {
     /// Oldest first.
     pub backups: Vec<Arc<Backup>>,
     pub unfinished: Unfinished,
-    /// A host has had `before_migrate`, and no push has migrated with a warning of its absence since.
+    /// Set once a host has `before_migrate`. Cleared when a push migrates despite the warning that the hook is missing.
     pub expects_backups: bool,
     /// The listed backup that was restored last, unless a backup was taken or the schema was set since.
     pub restored: Option<Revision>,
@@ -30,7 +30,8 @@ pub struct History {
 /// Schema changes that have begun, but not ended.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct Unfinished {
-    /// Programs that may have left the database half changed, until one of at least their generation succeeds.
+    /// Programs that may have left the database half changed. Each stays listed until a program of the same kind, and
+    /// of the same or a later generation, succeeds.
     pub failed: Vec<Program>,
     /// Contracts that must run before a later generation, even if a rollback has cancelled their schedule.
     pub contracts: Vec<Program>,
@@ -62,11 +63,12 @@ pub struct Backup {
     pub floor: Floor,
     pub contracted: u32,
     pub unfinished: Unfinished,
-    /// It follows a downtime migration without `[schema]` whose rollout had not completed, so no release is known to fit.
+    /// No release is known to work with this backup. It was taken after a downtime migration without `[schema]`, and
+    /// before that migration's rollout completed.
     pub is_unproven: bool,
     /// An earlier state was restored since, so this backup lacks all writes after that restore.
     pub is_abandoned: bool,
-    /// The migrations that this backup contains, and that such a restore has undone.
+    /// The migrations that this backup contains, but that the restore of an earlier state has undone.
     pub undone: BTreeSet<ReleaseId>,
 }
 
@@ -85,8 +87,8 @@ impl History {
     fn add(&mut self, backup: Arc<Backup>) {
         self.backups.push(backup);
         self.expects_backups = true;
-        if BACKUPS_KEPT < self.backups.len() {
-            // A series of failed fixes must not push out the backup from before them.
+        if self.backups.len() > BACKUPS_KEPT {
+            // Evict the oldest backup, unless it is the last good one, as it may be after a series of failed fixes.
             let last_good = self.backups.iter().rposition(|it| it.is_usable() && !it.is_damaged());
             self.backups.remove(usize::from(last_good == Some(0)));
         }
@@ -109,7 +111,7 @@ impl History {
 }
 
 fn add_once(programs: &mut Vec<Program>, new: &Program) {
-    if programs.iter().all(|known| (known.task, known.generation) != (new.task, new.generation)) {
+    if programs.iter().all(|existing| (existing.task, existing.generation) != (new.task, new.generation)) {
         programs.push(new.clone());
         programs.sort();
     }
@@ -134,19 +136,20 @@ impl Service {
     }
 
     /// Whether the release may depend on a migration that succeeded after `since`. A release without `bin/migrate` may
-    /// depend on any that preceded its first push.
+    /// depend on any migration that ran before the release was first pushed.
     pub(super) fn needs_migration_after(&self, release: &Release, since: Revision) -> bool {
-        let mut later = self
-            .migrations
-            .iter()
-            .filter(|(_, known)| since < known.ended && known.fleet == MigrationState::Succeeded);
+        let mut later = self.migrations.iter().filter(|(_, migrations)| {
+            since < migrations.ended && migrations.fleet == MigrationState::Succeeded
+        });
         if release.migrates {
             return later.any(|(id, _)| *id == release.id);
         }
         let is_release = |other: &Option<Release>| other.as_ref().is_some_and(|other| other.id == release.id);
         let first = self.rollouts.values().find(|it| is_release(&it.target) || is_release(&it.before));
         first.filter(|first| !is_release(&first.before)).is_some_and(|first| {
-            later.any(|(_, known)| known.ended.0 < first.id.0 && known.generation <= release.generation())
+            later.any(|(_, migrations)| {
+                migrations.ended.0 < first.id.0 && migrations.generation <= release.generation()
+            })
         })
     }
 }
@@ -155,12 +158,16 @@ impl View<'_> {
     /// The newest generation that is known to work with the database.
     pub(crate) fn generation(&self) -> u32 {
         let floor = Some(&self.service.database.floor).filter(|floor| floor.raised_by.is_none());
-        let migrated =
-            self.service.migrations.values().filter(|known| known.fleet == MigrationState::Succeeded);
-        let completed = self.sharing().flat_map(|(_, service)| {
+        let migrated = self
+            .service
+            .migrations
+            .values()
+            .filter(|migrations| migrations.fleet == MigrationState::Succeeded);
+        let completed = self.database_services().flat_map(|(_, service)| {
             service.completed.iter().filter(|release| !service.is_migration_undone(release))
         });
-        let generations = migrated.map(|known| known.generation).chain(completed.map(Release::generation));
+        let generations =
+            migrated.map(|migrations| migrations.generation).chain(completed.map(Release::generation));
         generations.chain(floor.map(|floor| floor.generation)).max().unwrap_or_default()
     }
 
@@ -176,7 +183,7 @@ impl View<'_> {
 
 impl ServiceContext<'_> {
     pub(in crate::fleet) fn update_history(&mut self, update: impl Fn(&mut History)) {
-        if LEVEL_4 <= self.level {
+        if self.level >= LEVEL_4 {
             self.update_database(|database| update(&mut database.history));
         }
     }
@@ -194,7 +201,8 @@ impl ServiceContext<'_> {
         if self.service.migrates_per(&lock.release) == MigratePer::Host {
             return;
         }
-        let (view, database) = (self.view(), &self.service.database);
+        let view = self.view();
+        let database = &self.service.database;
         let task = if lock.task == Task::BackupForContract { Task::Contract } else { Task::Migrate };
         let backup = Arc::new(Backup {
             id: self.writer.revision,
@@ -206,7 +214,10 @@ impl ServiceContext<'_> {
             floor: database.floor.clone(),
             contracted: database.contracted,
             unfinished: database.history.unfinished.clone(),
-            is_unproven: view.sharing().filter_map(|(_, it)| it.active()).any(|it| it.downtime.irreversible),
+            is_unproven: view
+                .database_services()
+                .filter_map(|(_, it)| it.active())
+                .any(|it| it.downtime.irreversible),
             is_abandoned: false,
             undone: BTreeSet::new(),
         });
@@ -237,13 +248,13 @@ impl ServiceContext<'_> {
         if task != Task::Migrate {
             return;
         }
-        self.for_sharing(|context| {
-            if let Some(known) = context.service.migrations.get_mut(&release.id) {
-                Arc::make_mut(known).ended = context.writer.revision;
+        self.for_self_and_partners(|context| {
+            if let Some(migrations) = context.service.migrations.get_mut(&release.id) {
+                Arc::make_mut(migrations).ended = context.writer.revision;
             }
         });
         if *state == MigrationState::Succeeded {
-            self.for_sharing(|context| context.service.catch_up_with(release));
+            self.for_self_and_partners(|context| context.service.catch_up_with(release));
             self.record_due_contract(release);
         }
     }

@@ -9,9 +9,9 @@ mod floor;
 mod history;
 mod obstacles;
 mod restore;
+mod revert_path;
 mod sharing;
 mod tasks;
-mod way_back;
 
 use serde::{Deserialize, Serialize};
 
@@ -21,8 +21,8 @@ pub use self::{
     downtime::Downtime,
     history::{BACKUPS_KEPT, Backup, History, Program, Unfinished},
     obstacles::Obstacle,
+    revert_path::{Recovery, Restore, RevertPath},
     tasks::Task,
-    way_back::{Recovery, Restore, WayBack},
 };
 use crate::{ReleaseId, ServiceName};
 

@@ -11,7 +11,7 @@ use crate::{
     fleet::{
         Availability, HostService, LEVEL_5, MigrationState, Migrations, PhaseKind, Purpose, Refusal,
         Rejection, Rollout, RolloutKind, RolloutPhase, Service,
-        view::{Named, View},
+        view::{NamedService, View},
     },
 };
 
@@ -90,7 +90,7 @@ impl HostService {
     }
 
     /// The releases that the host runs or may start without a new grant, with their generations.
-    fn may_run<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = (&'a ReleaseId, u32)> {
+    fn runnable_releases<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = (&'a ReleaseId, u32)> {
         let changing = self.change.iter().flat_map(|change| [&change.to, &change.from]).flatten();
         let releases = self.current.iter().chain(changing).filter(|_| !self.is_parked());
         let retiring =
@@ -103,12 +103,13 @@ impl<'a> View<'a> {
     /// Fails if any host of `service` may run a generation that matches `is_old`.
     pub(super) fn check_hosts(
         &self,
-        (name, service): Named<'_>,
+        (name, service): NamedService<'_>,
         is_old: impl Fn(&HostService, u32) -> bool,
     ) -> Result<(), Obstacle> {
-        for (host, here) in self.members(name) {
-            if let Some((release, _)) =
-                here.may_run(service).find(|(_, generation)| is_old(here, *generation))
+        for (host, host_service) in self.members(name) {
+            if let Some((release, _)) = host_service
+                .runnable_releases(service)
+                .find(|(_, generation)| is_old(host_service, *generation))
             {
                 return Err(Obstacle::OldRelease {
                     host: host.clone(),
@@ -123,18 +124,18 @@ impl<'a> View<'a> {
     /// Fails if `service` runs, or is rolling out, a generation below `floor`.
     pub(super) fn check_service(
         &self,
-        named @ (name, service): Named<'_>,
+        entry @ (name, service): NamedService<'_>,
         floor: u32,
     ) -> Result<(), Obstacle> {
         if floor == 0 {
             return Ok(());
         }
-        self.check_hosts(named, |_, generation| generation < floor)?;
+        self.check_hosts(entry, |_, generation| generation < floor)?;
         match service.active().and_then(|active| active.target.as_ref()) {
             Some(target) if target.generation() < floor => {
                 Err(Obstacle::OtherService { service: name.clone() })
             }
-            _ => self.check_no_jobs(named, |run| run.release.generation() < floor),
+            _ => self.check_no_jobs(entry, |run| run.release.generation() < floor),
         }
     }
 
@@ -143,12 +144,13 @@ impl<'a> View<'a> {
         if self.service.allows(release) {
             return if release.migrates { Ok(()) } else { self.service.check_not_ahead(release) };
         }
-        let (generation, floor) = (release.generation(), self.service.database.floor.generation);
+        let generation = release.generation();
+        let floor = self.service.database.floor.generation;
         Err(Obstacle::BelowFloor { release: release.id.clone(), generation, floor })
     }
 
     pub(crate) fn check_contracted(&self, release: &Release) -> Result<(), Obstacle> {
-        let pending = |(name, service): Named<'_>| {
+        let pending = |(name, service): NamedService<'_>| {
             let generation = service.contract.as_ref()?.release.generation();
             (generation < release.generation())
                 .then(|| Obstacle::ContractPending { service: name.clone(), generation })
@@ -157,42 +159,45 @@ impl<'a> View<'a> {
             let Program { service, release, generation, .. } = self.skipped_contract(release)?.clone();
             Some(Obstacle::ContractDue { service, release, generation })
         };
-        self.sharing().find_map(pending).or_else(unscheduled).map_or(Ok(()), Err)
+        self.database_services().find_map(pending).or_else(unscheduled).map_or(Ok(()), Err)
     }
 
     pub(crate) fn has_backup_hosts(&self, name: &ServiceName) -> bool {
-        self.members(name).any(|(_, here)| here.declaration.backs_up)
+        self.members(name).any(|(_, host_service)| host_service.declaration.backs_up)
     }
 
     /// Whether a host of the rollout has `before_migrate` and is not silent.
     pub(crate) fn can_back_up(&self, rollout: &Rollout) -> bool {
-        self.members(&rollout.service).any(|(host, here)| {
-            here.declaration.backs_up && here.availability != Availability::Unknown && rollout.has_host(host)
+        self.members(&rollout.service).any(|(host, host_service)| {
+            host_service.declaration.backs_up
+                && host_service.availability != Availability::Unknown
+                && rollout.has_host(host)
         })
     }
 
     /// A service on this database whose hosts have `before_migrate`.
     pub(crate) fn backup_service(&self) -> Option<&'a ServiceName> {
-        self.sharing().map(|(name, _)| name).find(|name| self.has_backup_hosts(name))
+        self.database_services().map(|(name, _)| name).find(|name| self.has_backup_hosts(name))
     }
 
     /// The open rollouts that stop and migrate together with `rollout`, including itself: those of the same push,
     /// and with downtime also separate pushes of the same release to partners.
     pub(crate) fn companions(&self, rollout: &Rollout) -> Vec<&'a Rollout> {
         let id_of = |rollout: &Rollout| rollout.target.as_ref().map(|target| target.id.clone());
-        // The gates of a partner's rollout are checked through this view too.
+        // Look up the rollout's own service, because this view also checks the gates of partners' rollouts.
         let partners = &self.service_of(rollout).database.partners;
-        let goes_together = |other: &&Rollout| {
+        let is_companion = |other: &&Rollout| {
             let is_same_push = other.id == rollout.id
                 && (other.service == rollout.service || rollout.joint.contains(&other.service));
-            // A half-queued joint push cannot stop its hosts, and may be waiting for this very rollout.
+            // Exclude a joint push that is still queued for some of its services. It cannot stop its hosts yet, and may
+            // be waiting for `rollout` to end.
             let both_stop = rollout.downtime.requested
                 && other.downtime.requested
                 && self.queued_members(other).next().is_none();
             is_same_push || (both_stop && partners.contains(&other.service) && id_of(other) == id_of(rollout))
         };
         let active = self.all.iter().filter_map(|(_, service)| service.active());
-        active.filter(goes_together).chain(self.queued_members(rollout)).collect()
+        active.filter(is_companion).chain(self.queued_members(rollout)).collect()
     }
 
     /// Fails if any companion rollout has not staged the release, or is paused or halted.
@@ -215,8 +220,8 @@ impl<'a> View<'a> {
         };
         self.check_floor(target)?;
         self.check_contracted(target)?;
-        for named in companions.iter().filter_map(|it| self.named(&it.service)) {
-            self.check_hosts(named, |here, _| here.availability == Availability::Unknown)?;
+        for entry in companions.iter().filter_map(|it| self.find_service(&it.service)) {
+            self.check_hosts(entry, |host_service, _| host_service.availability == Availability::Unknown)?;
         }
         if self.service.will_migrate(target) {
             self.check_downtime_migration(target, &companions)?;
@@ -224,13 +229,15 @@ impl<'a> View<'a> {
         // Jobs come last: they end by themselves, and would hide an obstacle that needs an operator.
         companions
             .iter()
-            .filter_map(|it| self.named(&it.service))
-            .try_for_each(|named| self.check_jobs_ended(named))
+            .filter_map(|it| self.find_service(&it.service))
+            .try_for_each(|entry| self.check_jobs_ended(entry))
     }
 
     /// Whether the migration could start once the hosts of `companions` have stopped.
     fn check_downtime_migration(&self, target: &Release, companions: &[&Rollout]) -> Result<(), Obstacle> {
-        if let Some((name, _)) = self.sharing().find(|(_, service)| service.migration_lock.is_some()) {
+        if let Some((name, _)) =
+            self.database_services().find(|(_, service)| service.migration_lock.is_some())
+        {
             return Err(Obstacle::OtherService { service: name.clone() });
         }
         if let Some(service) =
@@ -238,15 +245,16 @@ impl<'a> View<'a> {
         {
             return Err(Obstacle::NoBackupHost { service: service.clone() });
         }
-        let mut running = self.sharing().filter(|(name, _)| companions.iter().all(|it| it.service != **name));
-        running.try_for_each(|named| self.check_partner(named, target, true))?;
-        self.sharing().try_for_each(|named| self.check_jobs_ended(named))
+        let mut running =
+            self.database_services().filter(|(name, _)| companions.iter().all(|it| it.service != **name));
+        running.try_for_each(|entry| self.check_partner(entry, target, true))?;
+        self.database_services().try_for_each(|entry| self.check_jobs_ended(entry))
     }
 
     /// Whether a service can keep running during the migration of `release`.
     fn check_partner(
         &self,
-        named @ (name, service): Named<'_>,
+        entry @ (name, service): NamedService<'_>,
         release: &Release,
         has_downtime: bool,
     ) -> Result<(), Obstacle> {
@@ -257,30 +265,32 @@ impl<'a> View<'a> {
         if name != self.name && (service.migration_lock.is_some() || (stopping.is_some() && !has_downtime)) {
             return Err(Obstacle::OtherService { service: name.clone() });
         }
-        // A joint push that is still queued elsewhere is no companion, but its `--downtime` holds.
-        let is_forced = LEVEL_5 <= self.level && stopping.is_some_and(|it| it.downtime.forced);
+        // A joint push that is still queued for another service is no companion, but its `--downtime` still applies.
+        let is_forced = self.level >= LEVEL_5 && stopping.is_some_and(|it| it.downtime.forced);
         if has_downtime && (service.policy.downtime || is_forced) {
-            self.check_hosts(named, |_, _| true)?;
+            self.check_hosts(entry, |_, _| true)?;
         }
-        self.check_service(named, release.tolerates())
+        self.check_service(entry, release.tolerates())
     }
 
-    /// Whether the rollout's migration cannot start until another release leaves the database, or is contracted.
+    /// Whether the rollout's migration must wait for another release: either to stop running against the database, or
+    /// to have its `bin/contract` run.
     pub(in crate::fleet) fn awaits_other_release(&self, rollout: &Rollout) -> bool {
         let Some(target) = rollout.target.as_ref().filter(|_| rollout.phase == RolloutPhase::Migrating)
         else {
             return false;
         };
         let view = View { name: &rollout.service, service: self.service_of(rollout), ..self.clone() };
-        if view.sharing().any(|(_, service)| service.migration_lock.is_some()) {
+        if view.database_services().any(|(_, service)| service.migration_lock.is_some()) {
             return false;
         }
         let has_downtime = rollout.downtime.requested;
         let stopping = if has_downtime { view.companions(rollout) } else { Vec::new() };
-        let mut running = view.sharing().filter(|(name, _)| stopping.iter().all(|it| it.service != **name));
+        let mut running =
+            view.database_services().filter(|(name, _)| stopping.iter().all(|it| it.service != **name));
         view.check_contracted(target).is_err()
             || (view.service.will_migrate(target)
-                && running.any(|named| view.check_partner(named, target, has_downtime).is_err()))
+                && running.any(|entry| view.check_partner(entry, target, has_downtime).is_err()))
     }
 
     /// Fails until every host of this service has stopped.
@@ -296,7 +306,7 @@ impl<'a> View<'a> {
         let is_rollback = active.is_some_and(|it| it.is_undo() || it.kind == RolloutKind::Rollback);
         let raises_floor = release.tolerates() > self.service.database.floor.generation;
         if task == Task::Contract || (!is_rollback && (has_downtime || raises_floor)) {
-            self.sharing().try_for_each(|named| self.check_jobs_ended(named))?;
+            self.database_services().try_for_each(|entry| self.check_jobs_ended(entry))?;
         }
         Ok(())
     }
@@ -305,8 +315,8 @@ impl<'a> View<'a> {
         self.check_floor(release)?;
         self.check_contracted(release)?;
         if task == Task::Contract {
-            return self.sharing().try_for_each(|named @ (name, service)| {
-                self.check_service(named, release.generation())?;
+            return self.database_services().try_for_each(|entry @ (name, service)| {
+                self.check_service(entry, release.generation())?;
                 let is_older = |it: &Release| it.generation() < release.generation();
                 let is_busy = service.migration_lock.is_some()
                     || service.next().and_then(|it| it.target.as_ref()).is_some_and(is_older);
@@ -325,10 +335,10 @@ impl<'a> View<'a> {
             self.check_companions(rollout)?;
             let stopping = self.companions(rollout).into_iter().filter(|_| has_downtime);
             stopping
-                .filter_map(|it| self.named(&it.service))
-                .try_for_each(|named| self.check_hosts(named, |_, _| true))?;
+                .filter_map(|it| self.find_service(&it.service))
+                .try_for_each(|entry| self.check_hosts(entry, |_, _| true))?;
         }
-        self.sharing().try_for_each(|named| self.check_partner(named, release, has_downtime))
+        self.database_services().try_for_each(|entry| self.check_partner(entry, release, has_downtime))
     }
 }
 
@@ -342,15 +352,16 @@ impl Service {
     /// Whether the release has a migration for the whole fleet that has not succeeded.
     #[must_use]
     pub fn will_migrate(&self, release: &Release) -> bool {
-        let has_run =
-            |known: &Arc<Migrations>| known.states().any(|(_, state)| *state == MigrationState::Succeeded);
+        let has_run = |migrations: &Arc<Migrations>| {
+            migrations.states().any(|(_, state)| *state == MigrationState::Succeeded)
+        };
         release.migrates && !self.migrations.get(&release.id).is_some_and(has_run)
     }
 
     /// Whether `schema set` has undone a migration that this completed release needs.
     pub(crate) fn is_migration_undone(&self, release: &Release) -> bool {
-        let is_undone = self.migrations.get(&release.id).is_some_and(|known| known.undone);
-        self.is_ahead(release) || ((0 < release.generation() || is_undone) && self.will_migrate(release))
+        let is_undone = self.migrations.get(&release.id).is_some_and(|migrations| migrations.undone);
+        self.is_ahead(release) || ((release.generation() > 0 || is_undone) && self.will_migrate(release))
     }
 
     /// Looks up a release in the service's history.

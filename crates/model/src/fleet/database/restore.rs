@@ -9,8 +9,8 @@ use super::{Backup, Floor, Obstacle, Task};
 use crate::{
     Release, ReleaseId, Revision,
     fleet::{
-        EventKind, Halt, Halting, LEVEL_4, MigrationState, Migrations, Operator, Outcome, Refusal, Rejection,
-        Reply, Rollout, RolloutPhase, Service, context::ServiceContext,
+        EventKind, Halt, HaltedPhase, LEVEL_4, MigrationState, Migrations, Operator, Outcome, Refusal,
+        Rejection, Reply, Rollout, RolloutPhase, Service, context::ServiceContext,
     },
     policy::MigratePer,
 };
@@ -31,13 +31,13 @@ impl Service {
         if self.is_ahead(release) { Err(Obstacle::Restored { release: release.id.clone() }) } else { Ok(()) }
     }
 
-    /// Adds the known releases that match. Releases that have left the history are dropped.
+    /// Marks the known releases that match `is_ahead` as ahead, and forgets marked releases that have left the history.
     pub(in crate::fleet) fn mark_ahead(&mut self, is_ahead: impl Fn(&Self, &Release) -> bool) {
         let ahead = self.known_releases().filter(|release| self.is_ahead(release) || is_ahead(self, release));
         self.ahead = ahead.map(|release| release.id.clone()).collect();
     }
 
-    /// Ends the effect of a restore on the releases that this successful migration covers.
+    /// Clears the *ahead* mark of the releases that the successful migration of `migrated` makes usable again.
     pub(super) fn catch_up_with(&mut self, migrated: &Release) {
         let is_covered = |it: &Release| !it.migrates && it.generation() <= migrated.generation();
         let mut ahead = std::mem::take(&mut self.ahead);
@@ -56,7 +56,10 @@ impl ServiceContext<'_> {
         self.emit(
             None,
             None,
-            EventKind::Asked { what: format!("record the restore of backup {id}"), by: by.clone() },
+            EventKind::OperatorAction {
+                action: format!("record the restore of backup {id}"),
+                by: by.clone(),
+            },
         );
         self.set_floor(&backup.floor);
         self.update_database(|database| {
@@ -64,10 +67,11 @@ impl ServiceContext<'_> {
             database.history.unfinished = backup.unfinished.clone();
             database.history.restored = Some(id);
         });
-        let is_undone =
-            |_: &ReleaseId, known: &Migrations| id < known.ended || backup.generation < known.generation;
+        let is_undone = |_: &ReleaseId, migrations: &Migrations| {
+            id < migrations.ended || backup.generation < migrations.generation
+        };
         self.rewind(backup.generation, Some(id), is_undone);
-        self.for_sharing(|context| {
+        self.for_self_and_partners(|context| {
             let service = &mut *context.service;
             service.is_restored = service.stopped.is_some() && service.active.is_none();
             service.contract.take_if(|it| {
@@ -75,7 +79,8 @@ impl ServiceContext<'_> {
             });
             context.reset_migrations(is_undone);
             context.reinstate_migrations(&backup);
-            // Without a floor, only the open rollout keeps the old release off such a backup.
+            // An unproven backup contains a migration that raised no floor. Keep its rollout open, because nothing else
+            // prevents the old release from starting on the restored database.
             if !(backup.is_unproven && context.service.active().is_some_and(|it| it.downtime.irreversible)) {
                 context.end_rollouts_for_restore();
             }
@@ -91,20 +96,21 @@ impl ServiceContext<'_> {
         keep_migrations: bool,
         by: &Operator,
     ) -> Result<Reply, Refusal> {
-        let is_recorded =
-            |id| self.service.migrations.get(id).is_some_and(|known| known.per == MigratePer::Fleet);
+        let is_recorded = |id| {
+            self.service.migrations.get(id).is_some_and(|migrations| migrations.per == MigratePer::Fleet)
+        };
         if let Some(id) = undo.iter().find(|id| !is_recorded(*id)) {
             return Err(
                 Rejection::NoMigrationToUndo { service: self.name.clone(), release: id.clone() }.into()
             );
         }
-        let is_undone = |id: &ReleaseId, of_release: u32| {
-            (generation < of_release && !keep_migrations) || undo.contains(id)
+        let is_undone = |id: &ReleaseId, release_generation: u32| {
+            (generation < release_generation && !keep_migrations) || undo.contains(id)
         };
         self.check_restore(generation, is_undone)?;
         let undone = undo.iter().map(|id| format!("undo the migration of {id}"));
-        for what in [format!("set the schema generation to {generation}")].into_iter().chain(undone) {
-            self.emit(None, None, EventKind::Asked { what, by: by.clone() });
+        for action in [format!("set the schema generation to {generation}")].into_iter().chain(undone) {
+            self.emit(None, None, EventKind::OperatorAction { action, by: by.clone() });
         }
         self.set_floor(&Floor { generation, ..Floor::default() });
         self.update_database(|database| database.contracted = database.contracted.min(generation));
@@ -116,22 +122,27 @@ impl ServiceContext<'_> {
                 _ => !is_undone(&failed.release, failed.generation),
             });
         });
-        if LEVEL_4 <= self.level {
-            let undone = self.service.migrations.iter().filter(|(id, known)| is_undone(id, known.generation));
-            let since = undone.filter_map(|(_, known)| known.ended.0.checked_sub(1)).min().map(Revision);
-            self.rewind(if keep_migrations { u32::MAX } else { generation }, since, |id, known| {
-                is_undone(id, known.generation)
+        if self.level >= LEVEL_4 {
+            let undone = self
+                .service
+                .migrations
+                .iter()
+                .filter(|(id, migrations)| is_undone(id, migrations.generation));
+            let since =
+                undone.filter_map(|(_, migrations)| migrations.ended.0.checked_sub(1)).min().map(Revision);
+            self.rewind(if keep_migrations { u32::MAX } else { generation }, since, |id, migrations| {
+                is_undone(id, migrations.generation)
             });
         }
-        self.for_sharing(|context| {
+        self.for_self_and_partners(|context| {
             context.service.contract.take_if(|contract| generation < contract.release.generation());
-            context.reset_migrations(|id, known| is_undone(id, known.generation));
-            if LEVEL_4 <= context.level && context.service.stopped.is_some() {
+            context.reset_migrations(|id, migrations| is_undone(id, migrations.generation));
+            if context.level >= LEVEL_4 && context.service.stopped.is_some() {
                 context.end_rollouts_for_restore();
             }
         });
         if keep_migrations {
-            self.for_sharing(Self::derive_due_contracts);
+            self.for_self_and_partners(Self::derive_due_contracts);
         }
         Ok(Reply::Done)
     }
@@ -139,7 +150,7 @@ impl ServiceContext<'_> {
     fn check_restore(&self, floor: u32, is_undone: impl Fn(&ReleaseId, u32) -> bool) -> Result<(), Refusal> {
         let is_running = |it: &&Rollout| it.is_undo() || (it.paused.is_none() && !it.is_halted());
         let view = self.view();
-        for named @ (name, service) in view.sharing() {
+        for entry @ (name, service) in view.database_services() {
             if let Some(lock) = &service.migration_lock {
                 return Err(
                     Rejection::MigrationLockHeld { host: lock.host.clone(), service: name.clone() }.into()
@@ -151,29 +162,27 @@ impl ServiceContext<'_> {
                 && active.target.as_ref().is_some_and(|target| is_undone(&target.id, target.generation()))
                 && !view.joint_members(active).any(Rollout::is_halted)
             {
-                return Err(Refusal::Busy { rollout: active.id, phase: active.phase.word().into() });
+                return Err(Refusal::Busy { rollout: active.id, phase: active.phase.label().into() });
             }
             if self.service.database.floor.generation < floor {
-                view.check_service(named, floor)?;
+                view.check_service(entry, floor)?;
             }
         }
         Ok(())
     }
 
-    /// Marks the backups, and the releases without `bin/migrate`, that came after the restored state. `since` is the
-    /// revision of that state, if known.
+    /// Handles everything newer than the restored state: marks backups as abandoned, and releases without `bin/migrate`
+    /// as ahead. `since` is the revision of the restored state, if known.
     fn rewind(
         &mut self,
         generation: u32,
         since: Option<Revision>,
         is_undone: impl Fn(&ReleaseId, &Migrations) -> bool,
     ) {
-        let undone = self
-            .service
-            .migrations
-            .iter()
-            .filter(|(id, known)| known.fleet == MigrationState::Succeeded && is_undone(id, known));
-        let undone: Vec<_> = undone.map(|(id, known)| (id.clone(), known.ended)).collect();
+        let undone = self.service.migrations.iter().filter(|(id, migrations)| {
+            migrations.fleet == MigrationState::Succeeded && is_undone(id, migrations)
+        });
+        let undone: Vec<_> = undone.map(|(id, migrations)| (id.clone(), migrations.ended)).collect();
         self.update_history(|history| {
             for backup in &mut history.backups {
                 if generation < backup.generation || since.is_some_and(|since| since < backup.id) {
@@ -185,7 +194,7 @@ impl ServiceContext<'_> {
                 }
             }
         });
-        self.for_sharing(|context| {
+        self.for_self_and_partners(|context| {
             context.service.mark_ahead(|service, release| {
                 let is_later = since.is_some_and(|since| service.needs_migration_after(release, since));
                 !release.migrates && (generation < release.generation() || is_later)
@@ -193,15 +202,19 @@ impl ServiceContext<'_> {
         });
     }
 
-    /// Resets the records rather than deleting them, so that a host's record of an old run is ignored after a recovery.
+    /// Marks the undone migrations as never run. Their records are kept, because after a cluster recovery a missing
+    /// record would be recreated from a host's report of the old run.
     fn reset_migrations(&mut self, is_undone: impl Fn(&ReleaseId, &Migrations) -> bool) {
         let mut undone = Vec::new();
-        for (id, known) in self.service.migrations.iter_mut().filter(|(id, known)| is_undone(id, known)) {
-            let known = Arc::make_mut(known);
-            (known.fleet, known.undone, known.ended) = (MigrationState::Never, true, Revision::default());
+        for (id, migrations) in
+            self.service.migrations.iter_mut().filter(|(id, migrations)| is_undone(id, migrations))
+        {
+            let migrations = Arc::make_mut(migrations);
+            (migrations.fleet, migrations.undone, migrations.ended) =
+                (MigrationState::Never, true, Revision::default());
             undone.push(id.clone());
         }
-        if LEVEL_4 <= self.level {
+        if self.level >= LEVEL_4 {
             self.service.mark_ahead(|_, release| undone.contains(&release.id));
             self.cancel_contract_if_ahead();
         }
@@ -211,7 +224,11 @@ impl ServiceContext<'_> {
         });
         if let Some(id) = unknown.map(|active| active.id) {
             // There is no result left to resolve, so the operator chooses between `resume` and `abort`.
-            self.halt(id, Halting::Rolling, Halt::NoWayBack { cause: "the database was restored".into() });
+            self.halt(
+                id,
+                HaltedPhase::Rolling,
+                Halt::NoRevertPath { cause: "the database was restored".into() },
+            );
         }
     }
 
@@ -222,16 +239,16 @@ impl ServiceContext<'_> {
         contract.take_if(|it| it.state == MigrationState::Never && ahead.contains(&it.release.id));
     }
 
-    /// Takes back the effect of an earlier restore that went further back than this backup.
+    /// Reverses the effect of an earlier restore that went further back than this backup.
     fn reinstate_migrations(&mut self, backup: &Backup) {
         let service = &mut *self.service;
-        for (id, known) in service.migrations.iter_mut().filter(|(id, _)| backup.undone.contains(id)) {
-            let known = Arc::make_mut(known);
-            (known.fleet, known.ended) = (MigrationState::Succeeded, self.writer.revision);
+        for (id, migrations) in service.migrations.iter_mut().filter(|(id, _)| backup.undone.contains(id)) {
+            let migrations = Arc::make_mut(migrations);
+            (migrations.fleet, migrations.ended) = (MigrationState::Succeeded, self.writer.revision);
             service.ahead.remove(id);
         }
-        for own in service.database.history.backups.iter_mut().filter(|own| own.id == backup.id) {
-            Arc::make_mut(own).is_abandoned = false;
+        for listed in service.database.history.backups.iter_mut().filter(|listed| listed.id == backup.id) {
+            Arc::make_mut(listed).is_abandoned = false;
         }
     }
 
@@ -253,13 +270,13 @@ impl ServiceContext<'_> {
         if self.level < LEVEL_4 || release.migrates {
             return Ok(());
         }
-        let reached = self.view().generation();
-        let mut undone = self.service.migrations.values().filter(|known| known.undone);
-        let is_missing = |known: &Migrations| {
-            reached < known.generation
-                || (self.service.is_ahead(release) && known.fleet != MigrationState::Succeeded)
+        let db_generation = self.view().generation();
+        let mut undone = self.service.migrations.values().filter(|migrations| migrations.undone);
+        let is_missing = |migrations: &Migrations| {
+            db_generation < migrations.generation
+                || (self.service.is_ahead(release) && migrations.fleet != MigrationState::Succeeded)
         };
-        if undone.any(|known| is_missing(known) && known.generation <= release.generation()) {
+        if undone.any(|migrations| is_missing(migrations) && migrations.generation <= release.generation()) {
             return Err(Obstacle::Restored { release: release.id.clone() }.into());
         }
         if self.service.ahead.remove(&release.id) {

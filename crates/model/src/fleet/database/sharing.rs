@@ -20,13 +20,13 @@ impl ServiceContext<'_> {
     }
 
     /// Runs `work` for this service and each partner.
-    pub(in crate::fleet) fn for_sharing(&mut self, mut work: impl FnMut(&mut Self)) {
+    pub(in crate::fleet) fn for_self_and_partners(&mut self, mut work: impl FnMut(&mut Self)) {
         work(self);
         self.for_partners(work);
     }
 
-    /// Like [`Self::for_sharing`], but ends at the first refusal.
-    pub(in crate::fleet) fn try_for_sharing(
+    /// Like [`Self::for_self_and_partners`], but ends at the first refusal.
+    pub(in crate::fleet) fn try_for_self_and_partners(
         &mut self,
         mut work: impl FnMut(&mut Self) -> Result<(), Refusal>,
     ) -> Result<(), Refusal> {
@@ -36,11 +36,11 @@ impl ServiceContext<'_> {
 
     /// Applies the database keys of a new policy, or refuses it.
     pub(in crate::fleet) fn adopt_policy(&mut self, policy: &Policy) -> Result<(), Refusal> {
-        let has_schema = self.service.wanted().iter().any(|release| 0 < release.generation());
+        let has_schema = self.service.wanted_releases().iter().any(|release| release.generation() > 0);
         let open = [self.service.active(), self.service.next()].into_iter().flatten();
         let is_planned = open.into_iter().any(|rollout| {
             rollout.downtime.requested
-                || rollout.target.as_ref().is_some_and(|target| 0 < target.generation())
+                || rollout.target.as_ref().is_some_and(|target| target.generation() > 0)
         });
         let shares = policy
             .schema_of
@@ -50,7 +50,7 @@ impl ServiceContext<'_> {
             return Err(per_host_refusal(self.name));
         }
         match &policy.schema_of {
-            Some(own) if own == self.name => self.separate(),
+            Some(own) if own == self.name => self.detach(),
             Some(other) => self.share_with(other),
             None => Ok(()),
         }
@@ -58,24 +58,27 @@ impl ServiceContext<'_> {
 
     fn check_unlocked(&self, names: &BTreeSet<ServiceName>) -> Result<(), Refusal> {
         let view = self.view();
-        let locked =
-            names.iter().filter_map(|name| view.named(name)).find(|(_, it)| it.migration_lock.is_some());
+        let locked = names
+            .iter()
+            .filter_map(|name| view.find_service(name))
+            .find(|(_, it)| it.migration_lock.is_some());
         locked.map_or(Ok(()), |(name, _)| Err(Rejection::MigrationRunning { service: name.clone() }.into()))
     }
 
     /// Detaches the service from its partners. It keeps its copy of the floor and the migration records.
-    fn separate(&mut self) -> Result<(), Refusal> {
-        let (name, partners) = (self.name, &self.service.database.partners);
+    fn detach(&mut self) -> Result<(), Refusal> {
+        let name = self.name;
+        let partners = &self.service.database.partners;
         // If all services use one policy file, the database owner's `schema_of` names the owner itself. Do not detach it then.
         let is_owner = self
             .view()
-            .sharing()
+            .database_services()
             .any(|(other, it)| other != name && it.policy.schema_of.as_ref() == Some(name));
         if partners.is_empty() || is_owner {
             return Ok(());
         }
         if let Some(active) = self.service.active() {
-            return Err(Refusal::Busy { rollout: active.id, phase: active.phase.word().into() });
+            return Err(Refusal::Busy { rollout: active.id, phase: active.phase.label().into() });
         }
         self.check_unlocked(&partners.iter().chain([name]).cloned().collect())?;
         self.update_database(|database| database.partners.retain(|partner| partner != name));
@@ -92,7 +95,8 @@ impl ServiceContext<'_> {
         if theirs.policy.migrate == MigratePer::Host {
             return Err(per_host_refusal(other));
         }
-        let (ours, view) = (&self.service.database, self.view());
+        let ours = &self.service.database;
+        let view = self.view();
         let names: BTreeSet<_> = ours
             .partners
             .iter()
@@ -105,22 +109,22 @@ impl ServiceContext<'_> {
             std::cmp::max_by_key(&ours.floor, &theirs.database.floor, |floor| floor.generation).clone();
         names
             .iter()
-            .filter_map(|name| view.named(name))
-            .try_for_each(|named| view.check_service(named, floor.generation))?;
+            .filter_map(|name| view.find_service(name))
+            .try_for_each(|entry| view.check_service(entry, floor.generation))?;
         let contracted = ours.contracted.max(theirs.database.contracted);
         let history = ours.history.merged(&theirs.database.history);
         let mut records: Vec<_> =
             theirs.migrations.into_iter().chain(self.service.migrations.clone()).collect();
-        records.retain(|(_, known)| known.fleet != MigrationState::Never);
+        records.retain(|(_, migrations)| migrations.fleet != MigrationState::Never);
         for name in &names {
             self.switch_to(name, |context| {
                 let service = &mut *context.service;
                 service.database.partners =
                     names.iter().filter(|partner| *partner != name).cloned().collect();
-                for (id, known) in &records {
-                    let own = service.migrations.entry(id.clone()).or_insert_with(|| known.clone());
+                for (id, migrations) in &records {
+                    let own = service.migrations.entry(id.clone()).or_insert_with(|| migrations.clone());
                     if own.per == MigratePer::Fleet && own.fleet == MigrationState::Never {
-                        *own = known.clone();
+                        *own = migrations.clone();
                     }
                 }
             })?;
@@ -129,7 +133,7 @@ impl ServiceContext<'_> {
         self.update_history(|own| own.clone_from(&history));
         self.record_contracted(contracted);
         // A contract that has run for one partner must not run again for another.
-        self.for_sharing(|context| {
+        self.for_self_and_partners(|context| {
             if let Some(contract) =
                 context.service.contract.as_ref().filter(|it| it.state != MigrationState::Never)
             {
@@ -155,8 +159,8 @@ impl ServiceContext<'_> {
                 MigrationState::Running { .. } | MigrationState::Succeeded
             );
             if *state != MigrationState::Never && !is_settled {
-                let known = partner.service.migrations.entry(release.id.clone());
-                known.or_insert_with(|| Arc::new(Migrations::of_release(release, MigratePer::Fleet)));
+                let migrations = partner.service.migrations.entry(release.id.clone());
+                migrations.or_insert_with(|| Arc::new(Migrations::for_release(release, MigratePer::Fleet)));
                 partner.record_migration(release, host, state.clone());
                 partner.resume_if_resolved(&release.id);
             }

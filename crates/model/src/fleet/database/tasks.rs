@@ -8,7 +8,7 @@ use super::Obstacle;
 use crate::{
     HostId, Release,
     fleet::{
-        EventKind, Halt, Halting, MigrationLock, MigrationState, Refusal, RolloutPhase,
+        EventKind, Halt, HaltedPhase, MigrationLock, MigrationState, Refusal, RolloutPhase,
         context::ServiceContext, stored_text,
     },
     policy::MigratePer,
@@ -66,14 +66,17 @@ impl ServiceContext<'_> {
         release: &Release,
         backed_up: bool,
     ) -> Result<bool, Refusal> {
-        let (view, backs_up) = (self.view(), self.host(host)?.declaration.backs_up);
+        let view = self.view();
+        let backs_up = self.host(host)?.declaration.backs_up;
         view.check_task(task, release)?;
         self.check_no_system_change(host)?;
         let is_for_fleet = self.service.migrates_per(release) == MigratePer::Fleet;
         if let Some(service) = view.backup_service().filter(|_| is_for_fleet && !backs_up && !backed_up) {
             return Err(Obstacle::NoBackupHost { service: service.clone() }.into());
         }
-        let (host, release, fence) = (host.clone(), release.clone(), self.writer.fence());
+        let host = host.clone();
+        let release = release.clone();
+        let fence = self.writer.fence();
         let mut lock = MigrationLock { host, fence, release, task, backed_up, floor_before: None };
         if backs_up && !backed_up {
             lock.task = if task == Task::Contract { Task::BackupForContract } else { Task::BackupForMigrate };
@@ -155,14 +158,15 @@ impl ServiceContext<'_> {
             self.rollout_to(&lock.release.id).filter(|it| is_running(&it.phase) && !it.is_undo())
         else {
             // A host that migrates outside a rollout retries after a pause.
-            if let Ok(here) = self.host_mut(&lock.host) {
-                (here.abandoned, here.abandoned_reason) = (here.abandoned.saturating_add(1), Some(text));
+            if let Ok(host_service) = self.host_mut(&lock.host) {
+                (host_service.abandoned, host_service.abandoned_reason) =
+                    (host_service.abandoned.saturating_add(1), Some(text));
             }
             return;
         };
         self.for_companions(rollout.id, |context, id| {
             if context.rollout(id).is_ok_and(|it| is_running(&it.phase)) {
-                context.halt(id, Halting::Migrating, halt.clone());
+                context.halt(id, HaltedPhase::Migrating, halt.clone());
                 context.end_downtime(id);
             }
         });

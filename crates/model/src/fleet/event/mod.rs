@@ -43,7 +43,8 @@ pub enum EventKind {
         by: Operator,
     },
     /// A rollout entered another phase.
-    RolloutMoved {
+    #[serde(rename = "rollout_moved")]
+    RolloutPhaseChanged {
         phase: RolloutPhase,
     },
     RolloutEnded {
@@ -104,7 +105,8 @@ pub enum EventKind {
         to: Option<ReleaseId>,
     },
     /// A host's change entered another phase.
-    HostMoved {
+    #[serde(rename = "host_moved")]
+    HostPhaseChanged {
         from: PhaseKind,
         to: PhaseKind,
         reason: Option<String>,
@@ -128,7 +130,7 @@ pub enum EventKind {
     HostSettled {
         /// The host's current release.
         release: Option<ReleaseId>,
-        end: Settled,
+        end: ChangeOutcome,
     },
     /// A host entered service, left service or went silent.
     Availability {
@@ -152,8 +154,10 @@ pub enum EventKind {
         by: Operator,
     },
     /// Any other operator action.
-    Asked {
-        what: String,
+    #[serde(rename = "asked")]
+    OperatorAction {
+        #[serde(rename = "what")]
+        action: String,
         by: Operator,
     },
     /// A host joined the fleet or enrolled again.
@@ -189,7 +193,7 @@ pub enum EventKind {
 /// How a host's change ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Settled {
+pub enum ChangeOutcome {
     /// The host runs the target release.
     Changed,
     /// The host is back on its previous release.
@@ -206,7 +210,7 @@ impl EventKind {
     pub fn name(&self) -> &'static str {
         match self {
             Self::RolloutBegan { .. } => "rollout_began",
-            Self::RolloutMoved { .. } => "rollout_moved",
+            Self::RolloutPhaseChanged { .. } => "rollout_moved",
             Self::RolloutEnded { .. } => "rollout_ended",
             Self::Paused { .. } => "paused",
             Self::Resumed { .. } => "resumed",
@@ -221,7 +225,7 @@ impl EventKind {
             Self::Task { .. } => "backup",
             Self::Floor { .. } => "floor",
             Self::Granted { .. } => "granted",
-            Self::HostMoved { .. } => "host_moved",
+            Self::HostPhaseChanged { .. } => "host_moved",
             Self::Retiring { .. } => "retiring",
             Self::Retired { .. } => "retired",
             Self::StopsFirst => "stops_first",
@@ -231,7 +235,7 @@ impl EventKind {
             Self::Quarantined { .. } => "quarantined",
             Self::QuarantineReleased { .. } => "quarantine_released",
             Self::LockBroken { .. } => "lock_broken",
-            Self::Asked { .. } => "asked",
+            Self::OperatorAction { .. } => "asked",
             Self::Enrolled => "enrolled",
             Self::Departed { .. } => "departed",
             Self::Rebuilt { .. } => "rebuilt",

@@ -25,8 +25,8 @@ pub struct Outbox {
     /// The targets, by name.
     pub targets: BTreeMap<String, Target>,
     /// Ended rollouts that have no message yet, oldest first.
-    pub endings: VecDeque<Ending>,
-    messages: VecDeque<Arc<Queued>>,
+    pub endings: VecDeque<EndedRollout>,
+    messages: VecDeque<Arc<QueuedMessage>>,
 }
 
 /// The state of one receiver.
@@ -75,7 +75,7 @@ pub enum Problem {
 
 /// An ended rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ending {
+pub struct EndedRollout {
     pub service: ServiceName,
     pub rollout: RolloutId,
     /// Copied, because the rollout may leave the history before its message is written.
@@ -91,7 +91,7 @@ pub struct Stamp {
 
 /// A message that some target has not accepted yet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Queued {
+pub struct QueuedMessage {
     /// The log entry that queued the message. An entry queues at most one.
     pub stamp: Stamp,
     pub message: Message,
@@ -156,7 +156,7 @@ impl Subscription {
 }
 
 impl Target {
-    fn awaits(&self, name: &str, queued: &Queued) -> bool {
+    fn awaits(&self, name: &str, queued: &QueuedMessage) -> bool {
         self.cursor < queued.stamp.revision && queued.to.contains(name)
     }
 
@@ -168,7 +168,7 @@ impl Target {
 
 impl Outbox {
     /// The undelivered messages of a target, oldest first.
-    pub fn pending<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Queued> {
+    pub fn pending<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a QueuedMessage> {
         let target = self.targets.get(name);
         self.messages.iter().map(|it| &**it).filter(move |it| target.is_some_and(|to| to.awaits(name, it)))
     }
@@ -225,7 +225,8 @@ impl Outbox {
     fn queue(&mut self, message: Option<&Message>, stamp: Stamp, update: impl Fn(&str, &mut Target) -> bool) {
         let to =
             self.targets.iter_mut().filter_map(|(name, it)| update(name, it).then(|| name.clone())).collect();
-        self.messages.extend(message.map(|message| Arc::new(Queued { stamp, message: message.clone(), to })));
+        self.messages
+            .extend(message.map(|message| Arc::new(QueuedMessage { stamp, message: message.clone(), to })));
     }
 
     fn trim(&mut self, stamp: Stamp) {
@@ -259,10 +260,10 @@ impl Fleet {
                 continue;
             };
             // An automatic rollback ends together with the push that caused it, whose outcome covers both.
-            let known = self.services.get(service).and_then(|it| it.rollouts.get(&rollout));
-            if self.outbox.wants_endings() && !known.is_some_and(|it| it.is_undo()) {
+            let record = self.services.get(service).and_then(|it| it.rollouts.get(&rollout));
+            if self.outbox.wants_endings() && !record.is_some_and(|it| it.is_undo()) {
                 let outbox = Arc::make_mut(&mut self.outbox);
-                outbox.endings.push_back(Ending {
+                outbox.endings.push_back(EndedRollout {
                     service: service.clone(),
                     rollout,
                     outcome: outcome.clone(),

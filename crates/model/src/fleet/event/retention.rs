@@ -20,14 +20,14 @@ impl Event {
 impl Fleet {
     pub(in crate::fleet) fn append_events(&mut self, writer: EventWriter) {
         self.record_endings(&writer);
-        let may_flood = LEVEL_3 <= self.level && writer.events.iter().any(Event::is_flap);
+        let may_flood = self.level >= LEVEL_3 && writer.events.iter().any(Event::is_flap);
         self.events.extend(writer.events.into_iter().map(Arc::new));
         if may_flood {
             self.prune_flaps();
         }
-        while EVENTS_KEPT < self.events.len() {
-            if let Some(forgotten) = self.events.pop_front() {
-                self.forgotten = forgotten.revision;
+        while self.events.len() > EVENTS_KEPT {
+            if let Some(evicted) = self.events.pop_front() {
+                self.last_evicted = evicted.revision;
             }
         }
     }
@@ -36,7 +36,7 @@ impl Fleet {
         let mut surplus =
             self.events.iter().filter(|event| event.is_flap()).count().saturating_sub(FLAPS_KEPT);
         self.events.retain(|event| {
-            let evict = 0 < surplus && event.is_flap();
+            let evict = surplus > 0 && event.is_flap();
             surplus -= usize::from(evict);
             !evict
         });

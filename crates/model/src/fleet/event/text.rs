@@ -5,8 +5,8 @@ use std::fmt;
 use crate::{
     HostId, ReleaseId,
     fleet::{
-        Availability, EventKind, Evidence, HostService, MigrationState, Operator, Outcome, RolloutKind,
-        RolloutPhase, Settled,
+        Availability, ChangeOutcome, EventKind, Evidence, HostService, MigrationState, Operator, Outcome,
+        RolloutKind, RolloutPhase,
     },
 };
 
@@ -29,13 +29,15 @@ impl fmt::Display for EventKind {
                 }
                 write_by(f, by)
             }
-            Self::RolloutMoved { phase: RolloutPhase::Halted { why, .. } } => write!(f, "halted: {why}"),
-            Self::RolloutMoved { phase: RolloutPhase::RollingBack { by } } => {
+            Self::RolloutPhaseChanged { phase: RolloutPhase::Halted { why, .. } } => {
+                write!(f, "halted: {why}")
+            }
+            Self::RolloutPhaseChanged { phase: RolloutPhase::RollingBack { by } } => {
                 write!(f, "rolling back with {by}")
             }
-            Self::RolloutMoved { phase } => write!(f, "{phase}"),
+            Self::RolloutPhaseChanged { phase } => write!(f, "{phase}"),
             Self::RolloutEnded { outcome: Outcome::Superseded { by } } => write!(f, "superseded by {by}"),
-            Self::RolloutEnded { outcome } => f.write_str(outcome.word()),
+            Self::RolloutEnded { outcome } => f.write_str(outcome.label()),
             Self::Paused { by } => f.write_str("paused").and_then(|()| write_by(f, by)),
             Self::Resumed { by } => f.write_str("resumed").and_then(|()| write_by(f, by)),
             Self::WaveStarted { wave, hosts } => {
@@ -75,7 +77,7 @@ impl fmt::Display for EventKind {
             // The event does not say whether the change is an update, a restart or a drain.
             Self::Granted { to: Some(to), .. } => write!(f, "cleared to proceed with {to}"),
             Self::Granted { to: None, .. } => f.write_str("cleared to proceed"),
-            Self::HostMoved { from, to, reason } => {
+            Self::HostPhaseChanged { from, to, reason } => {
                 write!(f, "{} → {}", from.label(), to.label())?;
                 reason.iter().try_for_each(|reason| write!(f, ": {reason}"))
             }
@@ -88,18 +90,18 @@ impl fmt::Display for EventKind {
                 let release = release.as_ref().map_or("the service", ReleaseId::as_str);
                 write!(f, "{release} failed while {}: {}", failure.phase, failure.reason)
             }
-            Self::HostSettled { release: None, end: Settled::Changed | Settled::Reverted } => {
+            Self::HostSettled { release: None, end: ChangeOutcome::Changed | ChangeOutcome::Reverted } => {
                 f.write_str("stopped")
             }
             Self::HostSettled { release, end } => {
                 let release = release.as_ref().map_or("no release", ReleaseId::as_str);
                 match end {
-                    Settled::Changed => write!(f, "done, serving {release}"),
-                    Settled::Reverted => write!(f, "rolled back to {release}"),
-                    Settled::Abandoned { reason } => {
+                    ChangeOutcome::Changed => write!(f, "done, serving {release}"),
+                    ChangeOutcome::Reverted => write!(f, "rolled back to {release}"),
+                    ChangeOutcome::Abandoned { reason } => {
                         write!(f, "update abandoned, still serving {release}: {reason}")
                     }
-                    Settled::Parked => f.write_str("drained for maintenance"),
+                    ChangeOutcome::Parked => f.write_str("drained for maintenance"),
                 }
             }
             Self::Availability { availability, reason, .. } => match availability {
@@ -119,7 +121,7 @@ impl fmt::Display for EventKind {
                 let lock = lock.split_once(" (fence ").map_or(lock.as_str(), |(name, _)| name);
                 write!(f, "{lock} force-released").and_then(|()| write_by(f, by))
             }
-            Self::Asked { what, by } => f.write_str(what).and_then(|()| write_by(f, by)),
+            Self::OperatorAction { action, by } => f.write_str(action).and_then(|()| write_by(f, by)),
             Self::Enrolled => f.write_str("enrolled"),
             Self::Departed { evidence: Evidence::Terminated } => {
                 f.write_str("terminated, according to the inventory")

@@ -4,7 +4,7 @@ use super::Advance;
 use crate::{
     Policy, RolloutId,
     fleet::{
-        EventKind, Halt, Halting, LEVEL_4, Operator, Outcome, PartState, Refusal, Rejection, Rollout,
+        EventKind, Halt, HaltedPhase, LEVEL_4, Operator, Outcome, PartState, Refusal, Rejection, Rollout,
         RolloutKind, RolloutPhase, View, context::ServiceContext,
     },
     policy::AlarmAction,
@@ -15,11 +15,12 @@ pub(crate) enum Reaction {
     /// End a restart, which has nothing to undo.
     Fail,
     Undo,
-    Halt(Halting, Halt),
+    Halt(HaltedPhase, Halt),
 }
 
 impl View<'_> {
-    /// Whether this rollback has replaced a push whose canaries still serve, in a service with alarms.
+    /// Whether this rollback has replaced a push whose release still serves on canary hosts, in a service with alarms.
+    /// Alarms do not apply to rollbacks, so nothing monitors those hosts.
     pub(in crate::fleet) fn leaves_canaries_unguarded(&self, rollout: &Rollout) -> bool {
         rollout.is_protected()
             && !self.service.policy.alarms.is_empty()
@@ -32,7 +33,7 @@ impl View<'_> {
     pub(crate) fn reaction(&self, rollout: &Rollout, name: &str) -> Option<Reaction> {
         let is_armed = rollout.gating.armed.contains(name) && !rollout.has_opened(name);
         let is_rolling = rollout.phase == RolloutPhase::Rolling;
-        let is_guarded = if LEVEL_4 <= self.level {
+        let is_guarded = if self.level >= LEVEL_4 {
             self.service.active == Some(rollout.id)
         } else {
             is_rolling && rollout.paused.is_none()
@@ -44,28 +45,28 @@ impl View<'_> {
                 return Some(Reaction::Fail);
             }
             AlarmAction::Rollback if !self.service.may_undo(rollout) => {
-                Halt::NoWayBack { cause: format!("alarm {name} fired") }
+                Halt::NoRevertPath { cause: format!("alarm {name} fired") }
             }
             AlarmAction::Rollback if !self.lacks_previous_apply(rollout) => return Some(Reaction::Undo),
             _ => Halt::Alarm { alarm: name.to_owned() },
         };
         if is_rolling {
-            return Some(Reaction::Halt(Halting::Rolling, halt));
+            return Some(Reaction::Halt(HaltedPhase::Rolling, halt));
         }
-        // `resume` then starts over, so a running migration must end first.
+        // `resume` restarts such a rollout from staging, so do not halt it while a migration is running.
         (!rollout.is_halted() && self.service.migration_lock.is_none())
-            .then_some(Reaction::Halt(Halting::Staging, halt))
+            .then_some(Reaction::Halt(HaltedPhase::Staging, halt))
     }
 }
 
 impl ServiceContext<'_> {
     /// Arms the alarms when a wave begins, unless the wave is exempt from alarms. The planner has just checked that
-    /// they are quiet.
+    /// none of them is firing.
     pub(in crate::fleet) fn arm_alarms(&mut self, id: RolloutId) {
         if self.rollout(id).is_ok_and(|rollout| self.view().conditions(rollout, Advance::Turn).needs_quiet) {
             let names = self.service.policy.alarms.iter().map(|alarm| alarm.name.clone()).collect();
-            let has_unchanged = self.members().any(|(host, here)| {
-                self.part(id, host) == Some(PartState::Pending) && self.service.is_comparable(here)
+            let has_unchanged = self.members().any(|(host, host_service)| {
+                self.part(id, host) == Some(PartState::Pending) && self.service.is_comparable(host_service)
             });
             let Ok(rollout) = self.rollout_mut(id) else { return };
             rollout.gating.armed = names;
@@ -75,7 +76,8 @@ impl ServiceContext<'_> {
         }
     }
 
-    /// Arms the alarms when the first host begins. Its grant did not wait for a comparison of hosts, so none is recorded.
+    /// Arms the alarms when the first host begins. Leaves `compared` unchanged, because that host's grant did not wait
+    /// for the alarms to compare updated hosts with pending ones.
     pub(super) fn arm_without_comparison(&mut self, id: RolloutId) {
         let Ok(compared) = self.rollout(id).map(|rollout| rollout.gating.compared.clone()) else { return };
         self.arm_alarms(id);
@@ -99,11 +101,12 @@ impl ServiceContext<'_> {
     /// Keeps the alarms armed for the hosts that `old` has changed, while its successor waits or migrates.
     pub(in crate::fleet) fn inherit_alarms(&mut self, old: RolloutId, new: RolloutId) {
         let (Ok(old), Ok(successor)) = (self.rollout(old), self.rollout(new)) else { return };
-        if self.service.is_exempt(successor) || !self.members().any(|(_, here)| self.service.is_exposed(here))
+        if self.service.is_exempt(successor)
+            || !self.members().any(|(_, host_service)| self.service.runs_unapproved(host_service))
         {
             return;
         }
-        // A joint push replaces a halted one without waiting for quiet, and the same alarm must not halt it again.
+        // A joint push replaces a halted push even while the alarm still fires, so that alarm must not be inherited.
         let has_acted =
             |name: &String| !successor.joint.is_empty() && old.gating.fired.as_ref() == Some(name);
         let armed = old
@@ -113,7 +116,7 @@ impl ServiceContext<'_> {
             .filter(|name| !old.has_opened(name) && !has_acted(name))
             .cloned()
             .collect();
-        // An outage makes alarms fire.
+        // Inherit nothing during a downtime, because the downtime itself makes alarms fire.
         if !self.view().has_outage(old)
             && !self.view().has_outage(successor)
             && let Ok(successor) = self.rollout_mut(new)
@@ -124,7 +127,7 @@ impl ServiceContext<'_> {
 
     /// Disarms inherited alarms, because the downtime itself makes them fire.
     pub(in crate::fleet) fn disarm_for_downtime(&mut self, id: RolloutId) {
-        if LEVEL_4 <= self.level {
+        if self.level >= LEVEL_4 {
             self.for_companions(id, |context, id| {
                 if let Ok(rollout) = context.rollout_mut(id) {
                     rollout.gating.armed.clear();
@@ -133,7 +136,7 @@ impl ServiceContext<'_> {
         }
     }
 
-    /// An alarm does not prove the release bad, so nothing is quarantined.
+    /// Applies the alarm's [`Reaction`]. An alarm does not prove the release bad, so nothing is quarantined.
     pub(in crate::fleet) fn alarm_fired(&mut self, id: RolloutId, name: &str) -> Result<(), Refusal> {
         let reaction = self.view().reaction(self.rollout(id)?, name);
         let reaction =

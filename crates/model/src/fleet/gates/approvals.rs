@@ -32,7 +32,7 @@ impl Operator {
     #[must_use]
     pub fn person(&self) -> Option<&str> {
         let caller = self.caller.as_deref()?;
-        (!matches!(caller.known_by.as_str(), "loopback" | "address" | "agent"))
+        (!matches!(caller.auth_method.as_str(), "loopback" | "address" | "agent"))
             .then_some(caller.name.as_str())
     }
 }
@@ -77,7 +77,7 @@ impl Fleet {
 
     /// Refuses an approval that an agent accepted before it learned of the approver's ban.
     pub(in crate::fleet) fn check_approver(&self, request: &Request, by: &Operator) -> Result<(), Refusal> {
-        match by.person().filter(|_| LEVEL_4 <= self.level && matches!(request, Request::Approve { .. })) {
+        match by.person().filter(|_| self.level >= LEVEL_4 && matches!(request, Request::Approve { .. })) {
             Some(person) if self.keyring.bans.contains_key(&Ban::Person(person.into())) => {
                 Err(Rejection::Banned { person: person.into() }.into())
             }
@@ -89,7 +89,7 @@ impl Fleet {
 impl ServiceContext<'_> {
     /// Counts a person whose push has joined an open rollout as its pusher, also for approvals already given.
     pub(in crate::fleet) fn record_pusher(&mut self, id: RolloutId, by: &Operator) {
-        let Some(person) = by.person().filter(|_| LEVEL_4 <= self.level) else { return };
+        let Some(person) = by.person().filter(|_| self.level >= LEVEL_4) else { return };
         // A rollout that has ended needs no record.
         let _ = self.for_joint(id, |context| {
             let rollout = context.rollout_mut(id)?;
@@ -125,7 +125,7 @@ impl ServiceContext<'_> {
             self.emit(
                 Some(id),
                 None,
-                EventKind::Asked { what: format!("approve gate {gate}"), by: by.clone() },
+                EventKind::OperatorAction { action: format!("approve gate {gate}"), by: by.clone() },
             );
             self.rollout_mut(id)?.gating.approvals.push(Approval {
                 gate,
@@ -165,7 +165,11 @@ impl ServiceContext<'_> {
             }));
         }
         self.rollout_mut(id)?.gating.opened.insert(name.to_owned(), by.clone());
-        self.emit(Some(id), None, EventKind::Asked { what: format!("open gate {name}"), by: by.clone() });
+        self.emit(
+            Some(id),
+            None,
+            EventKind::OperatorAction { action: format!("open gate {name}"), by: by.clone() },
+        );
         Ok(Reply::Done)
     }
 
@@ -173,7 +177,7 @@ impl ServiceContext<'_> {
         let problem = match self.service.rollouts.get(&id) {
             None => Rejection::UnknownRollout { service: self.name.clone(), rollout: id },
             Some(it) if matches!(it.phase, RolloutPhase::Ended { .. } | RolloutPhase::RollingBack { .. }) => {
-                Rejection::RolloutEnded { rollout: id, phase: it.phase.word().into() }
+                Rejection::RolloutEnded { rollout: id, phase: it.phase.label().into() }
             }
             Some(it) if self.service.is_exempt(it) => Rejection::RollbackHasNoGates { rollout: id },
             Some(it) => return Ok(it),
@@ -185,7 +189,7 @@ impl ServiceContext<'_> {
     /// the earliest ones. Later gates must be named, so that a delayed approval cannot open the next gate by accident.
     fn gates_to_approve(&self, rollout: &Rollout, name: Option<&str>) -> Result<Vec<&Gate>, Refusal> {
         let mut gates: Vec<&Gate> =
-            self.service.policy.gates.iter().filter(|gate| 0 < gate.approvals).collect();
+            self.service.policy.gates.iter().filter(|gate| gate.approvals > 0).collect();
         let names = gates.iter().map(|gate| gate.name.clone()).collect();
         let Some(first) = gates.iter().map(|gate| gate.at).min() else {
             return Err(Rejection::NoApprovalGates { service: self.name.clone() }.into());

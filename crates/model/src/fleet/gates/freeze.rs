@@ -33,7 +33,7 @@ impl Fleet {
         writer: &mut EventWriter,
     ) -> Result<Reply, Refusal> {
         self.check_not_replaced()?;
-        let by = self.recorded(by);
+        let by = self.stored_operator(by);
         if by.reason.trim().is_empty() {
             return Err(Refusal::ReasonMissing);
         }
@@ -42,7 +42,7 @@ impl Fleet {
         }
         let at = self.freeze.as_ref().map_or(writer.at, |freeze| freeze.at);
         self.freeze = Some(Freeze { by: by.clone(), at });
-        writer.emit(None, None, None, EventKind::Asked { what: "freeze".into(), by });
+        writer.emit(None, None, None, EventKind::OperatorAction { action: "freeze".into(), by });
         for name in self.services.keys().cloned().collect::<Vec<ServiceName>>() {
             let mut context = self.context(&name, writer)?;
             context.touch();
@@ -53,7 +53,12 @@ impl Fleet {
 
     pub(in crate::fleet) fn thaw(&mut self, by: &Operator, writer: &mut EventWriter) -> Reply {
         if self.freeze.take().is_some() {
-            writer.emit(None, None, None, EventKind::Asked { what: "thaw".into(), by: self.recorded(by) });
+            writer.emit(
+                None,
+                None,
+                None,
+                EventKind::OperatorAction { action: "thaw".into(), by: self.stored_operator(by) },
+            );
             for service in self.services.values_mut() {
                 service.changed = writer.revision;
                 // Clear the freeze overrides, so that they do not apply to the next freeze.

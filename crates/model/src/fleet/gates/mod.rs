@@ -26,8 +26,8 @@ use crate::{
 /// A rollout's record of its gates and alarms.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Gating {
-    /// The rollout passed its start gates before its first wave, because it or a companion migrated or stopped hosts,
-    /// or because it follows an earlier push's canary.
+    /// The rollout passed its start gates before its first wave. That happens if it, or a rollout that migrates
+    /// together with it, has migrated or stopped hosts, or if an earlier push has left canary hosts.
     pub started: bool,
     /// The approvals, oldest first.
     pub approvals: Vec<Approval>,
@@ -45,7 +45,7 @@ pub struct Gating {
     /// No host of the current wave has begun, so the wave gates still apply.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub awaits_wave: bool,
-    /// The leader last saw the rollout held before the first host of a wave.
+    /// At the leader's last check, gates blocked the rollout before the first host of a wave.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub is_held: bool,
     /// The people whose pushes joined this rollout.
@@ -80,9 +80,10 @@ pub(crate) struct Conditions<'a> {
 }
 
 impl Rollout {
-    /// Whether the host would be left without a release while a gate holds this rollout. A reboot installs no release.
-    pub(crate) fn leaves_empty(&self, host: &HostId, here: &HostService) -> bool {
-        here.current.is_none()
+    /// Whether the host would be left without a release while a gate holds this rollout. In a rolling reboot, even a
+    /// finished host may have none, because a reboot installs no release.
+    pub(crate) fn leaves_empty(&self, host: &HostId, host_service: &HostService) -> bool {
+        host_service.current.is_none()
             && self.parts.get(host).is_some_and(|part| match part.state {
                 PartState::Pending | PartState::Failed => true,
                 PartState::Changed => self.reboot.is_some(),
@@ -116,9 +117,9 @@ impl Service {
     }
 
     /// Whether the host runs, or is changing to, a release that has yet to pass the gates.
-    pub(crate) fn is_exposed(&self, here: &HostService) -> bool {
-        let next = here.change.as_ref().and_then(|change| change.to.as_ref());
-        here.current.iter().chain(next).any(|release| self.is_unapproved(release))
+    pub(crate) fn runs_unapproved(&self, host_service: &HostService) -> bool {
+        let next = host_service.change.as_ref().and_then(|change| change.to.as_ref());
+        host_service.current.iter().chain(next).any(|release| self.is_unapproved(release))
     }
 
     pub(in crate::fleet) fn is_unapproved(&self, release: &Release) -> bool {
@@ -128,22 +129,23 @@ impl Service {
 
     /// Whether a pending host counts as unchanged in an alarm's comparison. A host on a superseded release does not,
     /// because that release may have the same defect as the new one.
-    pub(crate) fn is_comparable(&self, here: &HostService) -> bool {
-        !here.is_out() && !self.is_exposed(here)
+    pub(crate) fn is_comparable(&self, host_service: &HostService) -> bool {
+        !host_service.is_out() && !self.runs_unapproved(host_service)
     }
 }
 
 impl<'a> View<'a> {
     /// Whether a gate, an alarm or a freeze applies to the rollout at any point.
     pub(crate) fn is_gated(&self, rollout: &Rollout) -> bool {
-        self.named(&rollout.service).is_some_and(|(_, service)| {
+        self.find_service(&rollout.service).is_some_and(|(_, service)| {
             (service.policy.is_gated() || self.freeze.is_some()) && !service.is_exempt(rollout)
         })
     }
 
     /// The conditions for a step of a rollout of any service.
     pub(crate) fn conditions(&self, rollout: &Rollout, advance: Advance) -> Conditions<'a> {
-        let Some((_, service)) = self.named(&rollout.service).filter(|_| self.is_gated(rollout)) else {
+        let Some((_, service)) = self.find_service(&rollout.service).filter(|_| self.is_gated(rollout))
+        else {
             return Conditions::default();
         };
         // Stopped hosts must not wait between waves, so with downtime the wave gates apply at the start.
@@ -162,16 +164,18 @@ impl<'a> View<'a> {
             .filter(|gate| (is_due(gate) || is_overdue(gate)) && rollout.lacks_approvals(gate))
             .collect();
         let freeze = self.freeze.filter(|_| !rollout.has_opened(FREEZE));
-        // Only an active rollout can keep a partner's stopped hosts waiting.
+        // During a downtime, windows and alarms are skipped so that stopped hosts return sooner. If only a partner is
+        // down, that applies only to the active rollout, because the partner's hosts do not wait for a queued one.
         let is_urgent = service.is_down() || service.active == Some(rollout.id) || self.level < LEVEL_4;
         match advance {
             Advance::Start
                 if is_urgent && self.has_outage(rollout) && !self.follows_ended_outage(service, rollout) =>
             {
-                // A freeze may protect a restore, so it holds any push that does not join a running downtime.
+                // An operator may have frozen the fleet to restore the database. So the freeze still blocks the push,
+                // unless the push joins a downtime that is already in progress.
                 let is_running =
                     |other: &&Rollout| other.gating.started && other.phase == RolloutPhase::Migrating;
-                let is_new = LEVEL_4 <= self.level && !self.companions(rollout).iter().any(is_running);
+                let is_new = self.level >= LEVEL_4 && !self.companions(rollout).iter().any(is_running);
                 Conditions { unapproved, freeze: freeze.filter(|_| is_new), ..Conditions::default() }
             }
             Advance::Turn | Advance::Wave if self.has_outage(rollout) => Conditions::default(),
@@ -181,32 +185,33 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The freeze that holds the migration of a rollout that has started, for example with its backup.
+    /// The freeze that blocks the migration of a rollout that is past its start gates, for example after its backup.
     pub(crate) fn migration_freeze(&self, rollout: &Rollout) -> Option<&'a Freeze> {
-        self.conditions(rollout, Advance::Turn).freeze.filter(|_| LEVEL_4 <= self.level)
+        self.conditions(rollout, Advance::Turn).freeze.filter(|_| self.level >= LEVEL_4)
     }
 
     /// Whether hosts of the rollout's service run a release that has yet to pass the gates, without an operator's consent.
     fn has_canaries(&self, rollout: &Rollout) -> bool {
         let service = self.service_of(rollout);
-        let is_target = |here: &HostService| service.is_exempt(rollout) && here.current == rollout.target;
+        let is_target =
+            |host_service: &HostService| service.is_exempt(rollout) && host_service.current == rollout.target;
         !service.mixed
-            && self.included(&rollout.service).any(|(_, here)| {
-                here.current.as_ref().is_some_and(|current| service.is_unapproved(current))
-                    && !is_target(here)
+            && self.included_hosts(&rollout.service).any(|(_, host_service)| {
+                host_service.current.as_ref().is_some_and(|current| service.is_unapproved(current))
+                    && !is_target(host_service)
             })
     }
 
     /// Whether a downtime keeps hosts stopped until this rollout proceeds.
     pub(in crate::fleet) fn has_outage(&self, rollout: &Rollout) -> bool {
         self.companions(rollout).into_iter().chain([rollout]).any(|it| {
-            let is_stopped = |(host, here): (&HostId, &HostService)| {
-                (here.current.is_none() || here.change.as_ref().is_some_and(Change::is_stop))
-                    && (here.counts_toward_capacity() || it.has_host(host))
-                    && here.parked.is_none()
-                    && here.availability != Availability::Unknown
+            let is_stopped = |(host, host_service): (&HostId, &HostService)| {
+                (host_service.current.is_none() || host_service.change.as_ref().is_some_and(Change::is_stop))
+                    && (host_service.counts_toward_capacity() || it.has_host(host))
+                    && host_service.parked.is_none()
+                    && host_service.availability != Availability::Unknown
             };
-            self.named(&it.service)
+            self.find_service(&it.service)
                 .is_some_and(|(name, service)| service.is_down() && self.members(name).any(is_stopped))
         })
     }
@@ -221,8 +226,8 @@ impl<'a> View<'a> {
             self.members(&rollout.service)
                 .filter(|(_, it)| it.counts_toward_capacity() && it.parked.is_none())
         };
-        counted().any(|(_, here)| here.availability == Availability::In)
-            && counted().all(|(host, here)| here.current.is_some() || has_failed(host))
+        counted().any(|(_, host_service)| host_service.availability == Availability::In)
+            && counted().all(|(host, host_service)| host_service.current.is_some() || has_failed(host))
     }
 
     /// The rollouts of other services that take this step together with `rollout`. Their gates also block `rollout`.
@@ -241,16 +246,19 @@ impl<'a> View<'a> {
     /// Classifies a wave of `hosts`. A first wave counts as a later wave if it adds hosts to an earlier push's canary.
     /// Otherwise repeated pushes could update the whole fleet without passing a wave gate.
     pub(crate) fn wave_advance(&self, rollout: &Rollout, hosts: &[HostId]) -> Advance {
-        let spreads = |(name, service): (_, &Service)| {
-            let included = self.included(name);
-            let exposed: BTreeSet<&HostId> =
-                included.filter(|(_, here)| service.is_exposed(here)).map(|(host, _)| host).collect();
+        let extends_canary = |(name, service): (_, &Service)| {
+            let included = self.included_hosts(name);
+            let exposed: BTreeSet<&HostId> = included
+                .filter(|(_, host_service)| service.runs_unapproved(host_service))
+                .map(|(host, _)| host)
+                .collect();
             let added = hosts.iter().filter(|host| !exposed.contains(host)).count();
-            0 < added && (service.policy.canary.get() as usize) < exposed.len() + added
+            added > 0 && (service.policy.canary.get() as usize) < exposed.len() + added
         };
-        if 0 < rollout.waves
+        if rollout.waves > 0
             || rollout.is_proven()
-            || (rollout.kind == RolloutKind::Push && self.named(&rollout.service).is_some_and(spreads))
+            || (rollout.kind == RolloutKind::Push
+                && self.find_service(&rollout.service).is_some_and(extends_canary))
         {
             Advance::Wave
         } else {

@@ -11,22 +11,27 @@ use crate::{
 };
 
 /// The ways in which other services affect a service.
-struct Influence {
+struct PartnerEffects {
     partners: Vec<ServiceName>,
     has_downtime: bool,
     contract_delays: Vec<ContractAfter>,
-    /// It is up, and is pushed together with a service that is down. Such a push skips wave gates and alarms.
+    /// The service is up, but is pushed together with one that is down. Such a push skips wave gates and alarms.
     shares_outage: bool,
 }
 
 impl View<'_> {
-    fn influences(&self) -> BTreeMap<ServiceName, Influence> {
-        let influence = |service: &Service| {
+    fn partner_effects(&self) -> BTreeMap<ServiceName, PartnerEffects> {
+        let effects_on = |service: &Service| {
             let sharing = || {
-                service.database.partners.iter().filter_map(|name| Some(self.named(name)?.1)).chain([service])
+                service
+                    .database
+                    .partners
+                    .iter()
+                    .filter_map(|name| Some(self.find_service(name)?.1))
+                    .chain([service])
             };
             let gated_push = service.active().filter(|active| self.is_gated(active) && !service.is_down());
-            Influence {
+            PartnerEffects {
                 partners: service.database.partners.clone(),
                 has_downtime: sharing().any(|partner| partner.policy.downtime && !partner.is_removed),
                 contract_delays: sharing().map(|partner| partner.policy.contract_after).collect(),
@@ -35,7 +40,7 @@ impl View<'_> {
             }
         };
         let gated = self.all.iter().filter(|(_, service)| service.policy.is_gated() && !service.is_removed);
-        gated.map(|(name, service)| ((*name).clone(), influence(service))).collect()
+        gated.map(|(name, service)| ((*name).clone(), effects_on(service))).collect()
     }
 }
 
@@ -53,21 +58,21 @@ impl ServiceContext<'_> {
         {
             return apply(self);
         }
-        let before = self.view().influences();
+        let before = self.view().partner_effects();
         self.atomically(|context| {
             let reply = apply(context)?;
-            for (name, now) in context.view().influences() {
+            for (name, new) in context.view().partner_effects() {
                 let action = match before.get(&name) {
-                    Some(was) if was.partners != now.partners => {
+                    Some(old) if old.partners != new.partners => {
                         "change which services share the database of"
                     }
-                    Some(was) if was.has_downtime != now.has_downtime => {
+                    Some(old) if old.has_downtime != new.has_downtime => {
                         "change downtime, because it also applies to"
                     }
-                    Some(was) if was.contract_delays != now.contract_delays => {
+                    Some(old) if old.contract_delays != new.contract_delays => {
                         "change contract_after on the database of"
                     }
-                    Some(was) if !was.shares_outage && now.shares_outage => {
+                    Some(old) if !old.shares_outage && new.shares_outage => {
                         "push a service that is down together with"
                     }
                     _ => continue,

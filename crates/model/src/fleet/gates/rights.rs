@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Policy, ServiceName,
-    fleet::{Act, LEVEL_4, Refusal, Rejection, Request, Rollout, Service, context::ServiceContext},
+    fleet::{LEVEL_4, Mutation, Refusal, Rejection, Request, Rollout, Service, context::ServiceContext},
 };
 
 /// The rights of a caller over gates.
@@ -30,11 +30,11 @@ impl Rights {
     }
 }
 
-impl Act {
+impl Mutation {
     /// Sets [`Rights::is_operator`], after the caller's role has been checked.
     #[must_use]
     pub fn with_operator_role(mut self, is_operator: bool) -> Self {
-        if let Self::Ask { by, .. } = &mut self {
+        if let Self::Request { by, .. } = &mut self {
             by.rights.is_operator = is_operator;
         }
         self
@@ -63,15 +63,16 @@ impl Service {
 }
 
 impl ServiceContext<'_> {
-    /// A joint push with a migration makes its services share a database, even if it never passes a gate.
-    fn check_new_partners(&self, also: &[ServiceName], rights: Rights) -> Result<(), Refusal> {
-        if also.iter().all(|name| self.service.database.partners.contains(name)) {
+    /// Requires the operator role to make a gated service share its database. A joint push with a migration has that
+    /// effect as soon as it is accepted, even if it never passes a gate.
+    fn check_new_partners(&self, other_services: &[ServiceName], rights: Rights) -> Result<(), Refusal> {
+        if other_services.iter().all(|name| self.service.database.partners.contains(name)) {
             return Ok(());
         }
         let view = self.view();
-        let pushed = also.iter().chain([self.name]).filter_map(|name| view.named(name));
+        let pushed = other_services.iter().chain([self.name]).filter_map(|name| view.find_service(name));
         let mut sharing = pushed.flat_map(|(name, it)| it.database.partners.iter().chain([name]));
-        match sharing.find(|name| view.named(name).is_some_and(|(_, it)| it.policy.is_gated())) {
+        match sharing.find(|name| view.find_service(name).is_some_and(|(_, it)| it.policy.is_gated())) {
             Some(gated) => {
                 rights.check_operator(&format!("share the database of {gated}, which has gates or alarms"))
             }
@@ -79,15 +80,17 @@ impl ServiceContext<'_> {
         }
     }
 
-    /// A CI job must not end an operator's stop by migrating the restored database.
+    /// Requires the operator role to deploy to a service that is stopped after a database restore. Otherwise a CI job
+    /// could end the stop, and migrate the restored database.
     fn check_ends_stop(&self, request: &Request, rights: Rights) -> Result<(), Refusal> {
-        let also = match request {
+        let other_services = match request {
             Request::Push { options, .. } => &options.also,
             Request::Revert(revert) => &revert.also,
             _ => return Ok(()),
         };
         let view = self.view();
-        let mut services = also.iter().chain([self.name]).filter_map(|name| view.named(name));
+        let mut services =
+            other_services.iter().chain([self.name]).filter_map(|name| view.find_service(name));
         match services.find(|(_, service)| service.needs_push_after_restore()) {
             Some((name, _)) => rights.check_operator(&format!("end the stop of {name} after a restore")),
             None => Ok(()),
@@ -96,10 +99,12 @@ impl ServiceContext<'_> {
 
     pub(in crate::fleet) fn check_rights(&self, request: &Request, rights: Rights) -> Result<(), Refusal> {
         let view = self.view();
-        let is_gated = |name: &ServiceName| view.named(name).is_some_and(|(_, it)| it.policy.is_gated());
-        // No alarm guards a canary during a rollback, so the rollback must go on.
+        let is_gated =
+            |name: &ServiceName| view.find_service(name).is_some_and(|(_, it)| it.policy.is_gated());
+        // Alarms do not apply during a rollback, so a deployer must not interrupt one that takes canary hosts off an
+        // unapproved release.
         let removes_canary = |rollout: &Rollout| {
-            LEVEL_4 <= self.level
+            self.level >= LEVEL_4
                 && is_gated(&rollout.service)
                 && !view.is_gated(rollout)
                 && view.has_canaries(rollout)
@@ -120,7 +125,7 @@ impl ServiceContext<'_> {
                 if self
                     .service
                     .active()
-                    .is_some_and(|active| view.whole_push(active).any(removes_canary)) =>
+                    .is_some_and(|active| view.push_members(active).any(removes_canary)) =>
             {
                 rights.check_operator("pause the rollback of a release that has not passed its gates")
             }
@@ -129,10 +134,11 @@ impl ServiceContext<'_> {
                 self.service.check_policy_change(policy, Rights { is_operator: true, ..rights })
             }
             Request::Push { release, policy, options, .. } => {
-                if release.migrates || 0 < release.generation() {
+                if release.migrates || release.generation() > 0 {
                     self.check_new_partners(&options.also, rights)?;
                 }
-                for (_, service) in options.also.iter().chain([self.name]).filter_map(|name| view.named(name))
+                for (_, service) in
+                    options.also.iter().chain([self.name]).filter_map(|name| view.find_service(name))
                 {
                     let policy = policy.as_ref().unwrap_or(&service.policy);
                     service.check_policy_change(policy, rights)?;
@@ -141,7 +147,8 @@ impl ServiceContext<'_> {
                             "push with --downtime, because alarms cannot stop such a rollout",
                         )?;
                     }
-                    let mut partners = service.database.partners.iter().filter_map(|name| view.named(name));
+                    let mut partners =
+                        service.database.partners.iter().filter_map(|name| view.find_service(name));
                     if policy.downtime
                         && !service.policy.downtime
                         && let Some((name, _)) =
@@ -153,7 +160,7 @@ impl ServiceContext<'_> {
                     }
                     let joined =
                         policy.schema_of.as_ref().filter(|_| policy.schema_of != service.policy.schema_of);
-                    if let Some((name, owner)) = joined.and_then(|name| view.named(name))
+                    if let Some((name, owner)) = joined.and_then(|name| view.find_service(name))
                         && let Some(gated) =
                             owner.database.partners.iter().chain([name]).find(|it| is_gated(it))
                     {
@@ -165,8 +172,8 @@ impl ServiceContext<'_> {
                 Ok(())
             }
             Request::Abort { leave: true } if let Some(active) = self.service.active() => {
-                if view.whole_push(active).any(|it| {
-                    (0 < it.waves && is_gated(&it.service) && view.is_gated(it)) || removes_canary(it)
+                if view.push_members(active).any(|it| {
+                    (it.waves > 0 && is_gated(&it.service) && view.is_gated(it)) || removes_canary(it)
                 }) {
                     rights.check_operator(
                         "leave hosts on a release that has not passed its gates; abort without --leave",

@@ -27,9 +27,9 @@ impl View<'_> {
         Ok(())
     }
 
-    /// Whether a gate, an alarm or a freeze holds a rollout that has changed and stopped no host.
+    /// Whether a gate, an alarm or a freeze holds a rollout that has neither changed nor stopped any host.
     pub(in crate::fleet) fn is_held_at_start(&self, rollout: &Rollout) -> bool {
-        self.whole_push(rollout).all(|member| member.has_changed_no_host() && !member.downtime.stopped)
+        self.push_members(rollout).all(|member| member.has_changed_no_host() && !member.downtime.stopped)
             && (rollout.gating.is_held || self.check_gates(rollout, self.progress(rollout).next).is_err())
     }
 }
@@ -48,7 +48,7 @@ impl ServiceContext<'_> {
     /// Records that the rollout and its companions have passed their start gates, so that those gates no longer block them.
     pub(in crate::fleet) fn mark_started(&mut self, id: RolloutId) {
         if self.level < LEVEL_3
-            || self.rollout(id).is_ok_and(|it| it.gating.started || (1 < it.waves && !it.gating.awaits_start))
+            || self.rollout(id).is_ok_and(|it| it.gating.started || (it.waves > 1 && !it.gating.awaits_start))
         {
             return;
         }
@@ -67,7 +67,7 @@ impl ServiceContext<'_> {
     /// Passes the start gates without starting a wave, because the windows of the start and wave gates might never overlap.
     pub(in crate::fleet) fn pass_start(&mut self, id: RolloutId) -> Result<(), Refusal> {
         let rollout = self.rollout(id)?;
-        let is_due = LEVEL_3 <= self.level
+        let is_due = self.level >= LEVEL_3
             && rollout.phase == RolloutPhase::Rolling
             && rollout.paused.is_none()
             && self.view().progress(rollout).next == Advance::Start;
@@ -88,7 +88,7 @@ impl ServiceContext<'_> {
         self.rollout_mut(id)?.gating.is_held = is_held;
         let gating = &self.rollout(id)?.gating;
         if is_held && (gating.awaits_start || gating.awaits_wave) {
-            // A host that was away must not use its grant after the window has closed.
+            // A host that was unreachable must not return and use its grant after the window has closed.
             self.revoke_unstarted(id);
         }
         self.touch();
@@ -97,7 +97,7 @@ impl ServiceContext<'_> {
 
     /// Revokes the grants of a wave that no host has begun, so that the planner checks the gates of a new policy.
     pub(in crate::fleet) fn recheck_first_grants(&mut self) {
-        let Some(active) = self.service.active().filter(|_| LEVEL_4 <= self.level) else { return };
+        let Some(active) = self.service.active().filter(|_| self.level >= LEVEL_4) else { return };
         if (active.gating.awaits_start || active.gating.awaits_wave) && self.view().is_gated(active) {
             self.revoke_unstarted(active.id);
         }
@@ -106,8 +106,8 @@ impl ServiceContext<'_> {
     /// Revokes the unstarted grants of a rollout that a new freeze or a revoked approval now holds.
     pub(in crate::fleet) fn revoke_held_grants(&mut self) {
         let Some(active) = self.service.active() else { return };
-        let (id, advance) =
-            (active.id, if active.gating.awaits_start { Advance::Start } else { Advance::Turn });
+        let id = active.id;
+        let advance = if active.gating.awaits_start { Advance::Start } else { Advance::Turn };
         if self.check_gates(id, advance).and(self.check_gates(id, Advance::Turn)).is_err() {
             self.revoke_unstarted(id);
         }

@@ -20,12 +20,12 @@ impl Fleet {
     ) -> Result<Reply, Refusal> {
         let record = self.hosts.get_mut(host).filter(|record| record.departed.is_none());
         let record = record.ok_or_else(|| Refusal::UnknownHost { host: host.clone() })?;
-        for (name, here) in &mut Arc::make_mut(record).services {
-            if here.availability == Availability::Unknown {
+        for (name, host_service) in &mut Arc::make_mut(record).services {
+            if host_service.availability == Availability::Unknown {
                 continue;
             }
-            here.availability = Availability::Unknown;
-            here.out_reason = Some(HostService::SILENT_REASON.into());
+            host_service.availability = Availability::Unknown;
+            host_service.out_reason = Some(HostService::SILENT_REASON.into());
             if let Some(service) = self.services.get_mut(name) {
                 service.changed = writer.revision;
             }
@@ -51,17 +51,18 @@ impl ServiceContext<'_> {
         release: Option<&Release>,
     ) -> Result<(), Refusal> {
         let has_completed = self.service.last_completed().is_some();
-        let here = self.host_mut(host)?;
-        if let Some(change) = &here.change {
-            let (assumed, actual) = ("no change is under way".into(), change.phase.word().into());
+        let host_service = self.host_mut(host)?;
+        if let Some(change) = &host_service.change {
+            let assumed = "no change is under way".into();
+            let actual = change.phase.as_str().into();
             return Err(Refusal::Outdated { assumed, actual });
         }
-        here.current = release.cloned();
+        host_service.current = release.cloned();
         // Until a release has completed, a host that runs nothing does not count as lost capacity.
-        here.counted &= release.is_some() || has_completed;
+        host_service.counted &= release.is_some() || has_completed;
         self.review_adoption();
-        release.into_iter().for_each(|release| self.learn_from_running(host, release));
-        release.into_iter().for_each(|release| self.learn_secrets(release));
+        release.into_iter().for_each(|release| self.reconcile_running_release(host, release));
+        release.into_iter().for_each(|release| self.detect_lost_secrets(release));
         self.review_part(host, release);
         Ok(())
     }
@@ -70,17 +71,20 @@ impl ServiceContext<'_> {
         &mut self,
         host: &HostId,
         availability: Availability,
-        (cause, of): (Cause, Option<&ReleaseId>),
+        (cause, release): (Cause, Option<&ReleaseId>),
         reason: &str,
         tail: &Arc<str>,
     ) -> Result<(), Refusal> {
-        let here = self.host(host)?;
+        let host_service = self.host(host)?;
         // Once a change has started, its phase determines the availability.
-        if let Some(change) = here.change.as_ref().filter(|change| change.phase != PhaseKind::Granted) {
-            let (assumed, actual) = ("no change is under way".into(), change.phase.word().into());
+        if let Some(change) = host_service.change.as_ref().filter(|change| change.phase != PhaseKind::Granted)
+        {
+            let assumed = "no change is under way".into();
+            let actual = change.phase.as_str().into();
             return Err(Refusal::Outdated { assumed, actual });
         }
-        let (current, is_unchanged) = (here.current.clone(), here.availability == availability);
+        let current = host_service.current.clone();
+        let is_unchanged = host_service.availability == availability;
         let changed_by = self.service.active().filter(|active| {
             let part = active.parts.get(host).map(|part| part.state);
             part == Some(PartState::Changed)
@@ -89,7 +93,7 @@ impl ServiceContext<'_> {
         });
         let changed_by = changed_by.map(|active| active.id);
         // A host that is already out may later attribute the failure to its release. Count that once.
-        let is_about_current = of.is_none() || of == current.as_ref().map(|current| &current.id);
+        let is_about_current = release.is_none() || release == current.as_ref().map(|current| &current.id);
         let blames_release = availability == Availability::Out && cause == Cause::Release && is_about_current;
         if is_unchanged && !(blames_release && changed_by.is_some()) {
             return Ok(());
@@ -105,7 +109,7 @@ impl ServiceContext<'_> {
             let failure = Failure { phase: PhaseKind::Steady, cause, reason, tail: tail.clone() };
             self.count_failure(rollout, host, &failure);
         } else if blames_release {
-            self.suspect_system(host, reason);
+            self.halt_suspected_system(host, reason);
         }
         self.mark_changed_if_on_target(host);
         self.revoke_over_budget();
@@ -113,12 +117,12 @@ impl ServiceContext<'_> {
     }
 
     pub(in crate::fleet) fn set_availability(&mut self, host: &HostId, availability: Availability) {
-        if let Ok(here) = self.host_mut(host) {
-            here.availability = availability;
+        if let Ok(host_service) = self.host_mut(host) {
+            host_service.availability = availability;
             if availability == Availability::In {
-                here.counted = true;
-                here.was_stuck = false;
-                here.out_reason = None;
+                host_service.counted = true;
+                host_service.was_stuck = false;
+                host_service.out_reason = None;
             }
         }
     }

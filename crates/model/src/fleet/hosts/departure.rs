@@ -26,13 +26,14 @@ impl Fleet {
             return Err(Refusal::ReasonMissing);
         }
         // A host may have a verified key even though it never enrolled.
-        if self.keyring.of(host).next().is_some() {
+        if self.keyring.host_keys(host).next().is_some() {
             Arc::make_mut(&mut self.keyring).revoke_host(host);
             if !self.hosts.contains_key(host) {
                 return Ok(Reply::Done);
             }
         }
-        let trial = self.context(&ServiceName::system(), writer).ok().and_then(|it| it.suspect_of_loss(host));
+        let trial =
+            self.context(&ServiceName::system(), writer).ok().and_then(|it| it.suspected_rollout(host));
         let record = self.hosts.get_mut(host).ok_or_else(|| Refusal::UnknownHost { host: host.clone() })?;
         if record.departed.is_some() {
             return Ok(Reply::Done);
@@ -46,13 +47,13 @@ impl Fleet {
             if let Ok(mut context) = self.context(&name, writer) {
                 context.remove_host(host, "the host departed");
                 context.free_job_locks_of(host);
-                if services.get(&name).is_some_and(|here| here.declaration.backs_up) {
+                if services.get(&name).is_some_and(|host_service| host_service.declaration.backs_up) {
                     context.update_history(|history| history.expects_backups = true);
                 }
             }
         }
         if let Some(rollout) = trial {
-            self.context(&ServiceName::system(), writer)?.lost_on_trial(host, rollout);
+            self.context(&ServiceName::system(), writer)?.on_host_lost_in_trial(host, rollout);
         }
         self.prune_departed(writer);
         Ok(Reply::Done)
@@ -84,12 +85,12 @@ impl Fleet {
 
 impl ServiceContext<'_> {
     fn clear_host_migrations(&mut self, host: &HostId) {
-        let migrated = |known: &Arc<Migrations>| known.hosts.contains_key(host);
-        let known = self.service.migrations.iter().filter(|(_, known)| migrated(known));
-        let releases: Vec<ReleaseId> = known.map(|(release, _)| release.clone()).collect();
+        let migrated = |migrations: &Arc<Migrations>| migrations.hosts.contains_key(host);
+        let migrations = self.service.migrations.iter().filter(|(_, migrations)| migrated(migrations));
+        let releases: Vec<ReleaseId> = migrations.map(|(release, _)| release.clone()).collect();
         for release in releases {
-            let known = self.service.migrations.get_mut(&release).map(Arc::make_mut);
-            let before = known.and_then(|known| known.hosts.remove(host));
+            let migrations = self.service.migrations.get_mut(&release).map(Arc::make_mut);
+            let before = migrations.and_then(|migrations| migrations.hosts.remove(host));
             if matches!(before, Some(MigrationState::Unknown { .. })) {
                 self.emit(
                     None,
@@ -113,8 +114,8 @@ impl ServiceContext<'_> {
             }
         }
         self.revoke_after_shrinking();
-        let holds = self.service.migration_lock.as_ref().is_some_and(|lock| lock.host == *host);
-        if let Some(lock) = self.service.migration_lock.take_if(|_| holds) {
+        let holds_lock = self.service.migration_lock.as_ref().is_some_and(|lock| lock.host == *host);
+        if let Some(lock) = self.service.migration_lock.take_if(|_| holds_lock) {
             let reason = "its host departed while it had the migration lock".to_owned();
             let state = MigrationState::Unknown { host: host.clone(), reason, tail: "".into() };
             self.task_ended(&lock, state, "");

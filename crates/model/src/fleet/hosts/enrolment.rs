@@ -29,7 +29,8 @@ pub struct Enrolment {
     /// The newest incarnation that the host has accepted. If the cluster's incarnation is older, the cluster raises its
     /// own above this value. That can happen when two clusters were rebuilt from the same predecessor.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub obeyed: Option<Incarnation>,
+    #[serde(rename = "obeyed")]
+    pub ledger_incarnation: Option<Incarnation>,
     /// The host's record of its last migration grant, by service.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub migrated: BTreeMap<ServiceName, (Fence, Release)>,
@@ -39,51 +40,64 @@ pub struct Enrolment {
     /// The `@system` declaration. Kept out of `declares`, because agents below fleet level 3 cannot read that name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub system: Option<Declaration>,
-    /// The services that the host has from another cluster. Ignored below fleet level 5.
+    /// The state of each service that the host has kept from an earlier cluster. Ignored below fleet level 5.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub holdings: BTreeMap<ServiceName, Holdings>,
 }
 
 impl Enrolment {
     fn declarations(&self, level: u32) -> BTreeMap<ServiceName, Declaration> {
-        let system = self.system.clone().filter(|_| LEVEL_3 <= level).map(|it| (ServiceName::system(), it));
+        let system = self.system.clone().filter(|_| level >= LEVEL_3).map(|it| (ServiceName::system(), it));
         self.declares.clone().into_iter().chain(system).collect()
     }
 }
 
 impl Fleet {
-    /// Enrols or updates a host. `by` identifies the agent process.
+    /// Enrols or updates a host. `proposer` identifies the agent process.
     pub(in crate::fleet) fn enrol(
         &mut self,
         enrolment: &Enrolment,
-        by: &str,
+        proposer: &str,
         writer: &mut EventWriter,
     ) -> Result<Reply, Refusal> {
-        let Enrolment { host, state, address, zone, level, obeyed, migrated, migrated_before, .. } =
-            enrolment;
+        let Enrolment {
+            host,
+            state,
+            address,
+            zone,
+            level,
+            ledger_incarnation,
+            migrated,
+            migrated_before,
+            ..
+        } = enrolment;
         self.check_level(host, *level)?;
         let declares = &enrolment.declarations(self.level);
-        if let Some(known) = self.hosts.get(host)
-            && known.departed.is_none()
-            && known.state != *state
+        if let Some(existing) = self.hosts.get(host)
+            && existing.departed.is_none()
+            && existing.state != *state
         {
             return Err(Refusal::AnotherHost {
                 host: host.clone(),
-                enrolled: known.state.clone(),
+                enrolled: existing.state.clone(),
                 offered: state.clone(),
             });
         }
-        if let Some(known) = self.hosts.get(host)
-            && known.departed == Some(Evidence::Terminated)
-            && known.state == *state
+        if let Some(existing) = self.hosts.get(host)
+            && existing.departed == Some(Evidence::Terminated)
+            && existing.state == *state
         {
             return Err(Refusal::Terminated { host: host.clone() });
         }
         // A departed host that enrols again starts with a fresh record.
-        if self.hosts.get(host).is_some_and(|known| known.departed.is_some() && known.state != *state) {
+        if self
+            .hosts
+            .get(host)
+            .is_some_and(|existing| existing.departed.is_some() && existing.state != *state)
+        {
             self.clear_host_migrations(host, writer);
         }
-        self.hosts.retain(|id, known| id != host || known.departed.is_none());
+        self.hosts.retain(|id, existing| id != host || existing.departed.is_none());
         let enrolled = writer.revision;
         let record = self.hosts.entry(host.clone()).or_insert_with(|| {
             Arc::new(Host {
@@ -91,14 +105,14 @@ impl Fleet {
                 address: *address,
                 zone: zone.clone(),
                 enrolled,
-                introduced_by: String::new(),
+                enrolled_by: String::new(),
                 level: *level,
                 departed: None,
                 services: Default::default(),
             })
         });
         let record = Arc::make_mut(record);
-        record.introduced_by = by.to_owned();
+        record.enrolled_by = proposer.to_owned();
         record.address = *address;
         record.zone.clone_from(zone);
         record.level = *level;
@@ -108,25 +122,28 @@ impl Fleet {
             let lock = services.get(name).and_then(|service| service.migration_lock.as_ref());
             lock.is_some_and(|lock| lock.host == *host)
         };
-        let forgets_parked = LEVEL_3 <= self.level;
-        let stays = |name: &ServiceName, here: &HostService| {
-            let changes =
-                here.change.as_ref().is_some_and(|it| !(forgets_parked && it.phase == PhaseKind::Parked));
+        let forgets_parked = self.level >= LEVEL_3;
+        let stays = |name: &ServiceName, host_service: &HostService| {
+            let changes = host_service
+                .change
+                .as_ref()
+                .is_some_and(|it| !(forgets_parked && it.phase == PhaseKind::Parked));
             declares.contains_key(name) || changes || migrates(name)
         };
-        let gone = record.services.iter().filter(|(name, here)| !stays(name, here));
-        let gone: Vec<ServiceName> = gone.map(|(name, _)| name.clone()).collect();
-        record.services.retain(|name, _| !gone.contains(name));
+        let undeclared = record.services.iter().filter(|(name, host_service)| !stays(name, host_service));
+        let undeclared: Vec<ServiceName> = undeclared.map(|(name, _)| name.clone()).collect();
+        record.services.retain(|name, _| !undeclared.contains(name));
         for (name, declaration) in declares {
-            let here = record
+            let host_service = record
                 .services
                 .entry(name.clone())
                 .or_insert_with(|| Box::new(HostService::new(declaration.clone())));
-            // Older voters drop these fields. The host enrols again when the level has risen.
-            here.declaration = Declaration {
-                backs_up: declaration.backs_up && LEVEL_3 <= self.level,
-                notifies: declaration.notifies && LEVEL_4 <= self.level,
-                beside_fallback: declaration.beside_fallback && LEVEL_5 <= self.level,
+            // Clear the fields that voters at this fleet level may not know, so that all replicas store the same state.
+            // The host enrols again when the level has risen.
+            host_service.declaration = Declaration {
+                backs_up: declaration.backs_up && self.level >= LEVEL_3,
+                notifies: declaration.notifies && self.level >= LEVEL_4,
+                beside_fallback: declaration.beside_fallback && self.level >= LEVEL_5,
                 declines_jobs: declaration.declines_jobs && self.level >= LEVEL_5,
                 ..declaration.clone()
             };
@@ -136,20 +153,23 @@ impl Fleet {
             service.changed = writer.revision;
         }
         if self.level >= LEVEL_5 && !enrolment.holdings.is_empty() {
-            self.adopt(host, &enrolment.holdings, *obeyed, writer);
+            self.adopt(host, &enrolment.holdings, *ledger_incarnation, writer);
         }
-        let before = migrated_before.iter().flat_map(|(name, all)| all.iter().map(move |one| (name, one)));
+        let before =
+            migrated_before.iter().flat_map(|(name, grants)| grants.iter().map(move |grant| (name, grant)));
         for (name, (fence, release)) in before.chain(migrated) {
             self.context(name, writer)?.reconcile_migration_grant(host, *fence, release);
         }
-        for name in gone {
+        for name in undeclared {
             self.context(&name, writer)?.remove_host(host, "the host no longer declares the service");
         }
         if self.level == 0 {
             self.level = 1;
         }
-        // Otherwise this host would reject every grant as stale.
-        if let Some(newer) = obeyed.filter(|obeyed| self.incarnation < *obeyed) {
+        // If the host has seen a newer incarnation, move past it. Otherwise the host would reject every grant as stale.
+        if let Some(newer) =
+            ledger_incarnation.filter(|ledger_incarnation| self.incarnation < *ledger_incarnation)
+        {
             self.incarnation = newer.next(self.incarnation.nonce());
         }
         writer.emit(None, None, Some(host), EventKind::Enrolled);

@@ -15,7 +15,7 @@ impl ServiceContext<'_> {
             }
         }
         self.revoke_after_shrinking();
-        self.emit(None, Some(host), EventKind::Asked { what: "exclude".into(), by: by.clone() });
+        self.emit(None, Some(host), EventKind::OperatorAction { action: "exclude".into(), by: by.clone() });
         Ok(Reply::Done)
     }
 
@@ -23,7 +23,7 @@ impl ServiceContext<'_> {
         self.host_mut(host)?.excluded = None;
         self.add_to_rollback(host);
         self.revoke_over_budget();
-        self.emit(None, Some(host), EventKind::Asked { what: "include".into(), by: by.clone() });
+        self.emit(None, Some(host), EventKind::OperatorAction { action: "include".into(), by: by.clone() });
         Ok(Reply::Done)
     }
 }

@@ -14,7 +14,7 @@ use crate::{
 impl HostService {
     /// Whether an operator has drained the host or stopped the service.
     #[must_use]
-    pub fn is_wanted_out(&self, service: &Service) -> bool {
+    pub fn is_drained_or_stopped(&self, service: &Service) -> bool {
         self.parked.is_some() || service.stopped.is_some()
     }
 
@@ -43,9 +43,10 @@ impl Fleet {
     /// The services of a host that wait for a slot to drain.
     pub(crate) fn awaiting_drain(&self, host: &HostId) -> Vec<&ServiceName> {
         let services = self.hosts.get(host).into_iter().flat_map(|record| &record.services);
-        let awaits =
-            |name, here: &HostService| self.services.get(name).is_some_and(|it| here.awaits_drain(it));
-        services.filter(|(name, here)| awaits(*name, here)).map(|(name, _)| name).collect()
+        let awaits = |name, host_service: &HostService| {
+            self.services.get(name).is_some_and(|it| host_service.awaits_drain(it))
+        };
+        services.filter(|(name, host_service)| awaits(*name, host_service)).map(|(name, _)| name).collect()
     }
 
     pub(in crate::fleet) fn drain_host(
@@ -64,7 +65,8 @@ impl Fleet {
         Ok(Reply::Done)
     }
 
-    /// Grants all slots or none. Two hosts that each held one of two slots would deadlock.
+    /// Grants the host a drain slot in all of its waiting services, or in none. Otherwise two hosts could each hold one
+    /// service's slot, and wait forever for the other's.
     pub(in crate::fleet) fn park_host(
         &mut self,
         host: &HostId,
@@ -91,7 +93,7 @@ impl ServiceContext<'_> {
                 self.set_part(id, host, PartState::Dropped);
             }
         }
-        self.emit(None, Some(host), EventKind::Asked { what: "drain".into(), by: by.clone() });
+        self.emit(None, Some(host), EventKind::OperatorAction { action: "drain".into(), by: by.clone() });
         Ok(Reply::Done)
     }
 
@@ -101,24 +103,25 @@ impl ServiceContext<'_> {
             self.drop_outdated_release(host)?;
             self.return_to_service(host)?;
         }
-        self.emit(None, Some(host), EventKind::Asked { what: "admit".into(), by: by.clone() });
+        self.emit(None, Some(host), EventKind::OperatorAction { action: "admit".into(), by: by.clone() });
         Ok(Reply::Done)
     }
 
-    /// Keeps a drained host from restarting a release that the service has left, or may leave before the host acts. The
-    /// host then gets the right one under a new slot.
+    /// Keeps a drained host from restarting a release that the service has replaced, or is replacing. The host then
+    /// gets the wanted release under a new slot.
     fn drop_outdated_release(&mut self, host: &HostId) -> Result<(), Refusal> {
-        let (service, here) = (&*self.service, self.host(host)?);
-        let Some(completed) = service.last_completed().filter(|_| LEVEL_4 <= self.level && !service.mixed)
+        let service = &*self.service;
+        let host_service = self.host(host)?;
+        let Some(completed) = service.last_completed().filter(|_| self.level >= LEVEL_4 && !service.mixed)
         else {
             return Ok(());
         };
         let wanted = service.active().map_or(Some(completed), |active| active.target.as_ref());
-        let gets_release = here.excluded.is_none()
-            && here.failed.as_ref().is_none_or(|(id, _)| *id != completed.id)
+        let gets_release = host_service.excluded.is_none()
+            && host_service.failed.as_ref().is_none_or(|(id, _)| *id != completed.id)
             && service.active().is_none_or(|active| !active.has_host(host));
         if gets_release
-            && here.current_id() != wanted.map(|wanted| &wanted.id)
+            && host_service.current_id() != wanted.map(|wanted| &wanted.id)
             && let Some(change) =
                 self.host_mut(host)?.change.as_mut().filter(|change| change.purpose == Purpose::Park)
         {
@@ -130,14 +133,15 @@ impl ServiceContext<'_> {
     /// Whether `to` has old secrets, which may no longer work, and the host can get the current ones under a new slot.
     fn has_outdated_secrets(&self, host: &HostId, to: Option<&Release>) -> bool {
         let service = &*self.service;
-        let (Ok(here), Some(to), Some(completed)) = (self.host(host), to, service.last_completed()) else {
+        let (Ok(host_service), Some(to), Some(completed)) = (self.host(host), to, service.last_completed())
+        else {
             return false;
         };
         to.secrets != completed.secrets
             && !service.secrets.is_outdated()
             && !service.mixed
-            && here.excluded.is_none()
-            && here.failed.as_ref().is_none_or(|(id, _)| *id != completed.id)
+            && host_service.excluded.is_none()
+            && host_service.failed.as_ref().is_none_or(|(id, _)| *id != completed.id)
             && service.active().is_none_or(|active| !active.has_host(host))
     }
 
@@ -154,8 +158,8 @@ impl ServiceContext<'_> {
         let rollback = self.service.active().filter(|active| active.is_undo());
         let is_rolled_back = rollback.is_some_and(|rollback| rollback.target.as_ref() != to);
         let is_barred = is_barred || self.has_outdated_secrets(host, to);
-        let here = self.host_mut(host)?;
-        if let Some(change) = here.change.as_mut().filter(|change| change.purpose == Purpose::Park) {
+        let host_service = self.host_mut(host)?;
+        if let Some(change) = host_service.change.as_mut().filter(|change| change.purpose == Purpose::Park) {
             change.purpose = Purpose::Converge;
             // Do not restart a release that is quarantined (P6), being rolled back (P12) or below the floor (P14).
             // The host then gets the completed release under a new slot.
@@ -170,14 +174,14 @@ impl ServiceContext<'_> {
         self.abort_for_stop()?;
         if self.service.stopped.is_none() {
             self.service.stopped = Some(by.clone());
-            self.emit(None, None, EventKind::Asked { what: "stop".into(), by: by.clone() });
+            self.emit(None, None, EventKind::OperatorAction { action: "stop".into(), by: by.clone() });
             let hosts: Vec<HostId> = self.members().map(|(host, _)| host.clone()).collect();
             hosts.iter().for_each(|host| self.revoke(host));
         }
         Ok(Reply::Done)
     }
 
-    /// The request `Start`. It asks for the completed release, even if that migrates a restored database again.
+    /// Handles `Request::Start`. Starts the last completed release, even if that migrates a restored database again.
     pub(in crate::fleet) fn request_start(&mut self, by: &Operator) -> Result<Reply, Refusal> {
         self.check_not_removed()?;
         let service = &*self.service;
@@ -196,8 +200,8 @@ impl ServiceContext<'_> {
     pub(in crate::fleet) fn start(&mut self, by: &Operator) {
         self.service.is_restored = false;
         if self.service.stopped.take().is_some() {
-            self.emit(None, None, EventKind::Asked { what: "start".into(), by: by.clone() });
-            let hosts = self.members().filter(|(_, here)| here.parked.is_none());
+            self.emit(None, None, EventKind::OperatorAction { action: "start".into(), by: by.clone() });
+            let hosts = self.members().filter(|(_, host_service)| host_service.parked.is_none());
             for host in hosts.map(|(host, _)| host.clone()).collect::<Vec<_>>() {
                 let _ = self.return_to_service(&host);
             }

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Release, ReleaseId, Revision, ServiceName,
     fleet::{Change, Evidence, Failure, Operator, Overlap, PhaseKind},
-    secrets::Held,
+    secrets::StoredSecrets,
     system::SystemAssignment,
 };
 
@@ -68,7 +68,8 @@ pub struct Host {
     pub enrolled: Revision,
     /// The agent process that last enrolled the host.
     #[serde(default)]
-    pub introduced_by: String,
+    #[serde(rename = "introduced_by")]
+    pub enrolled_by: String,
     /// The highest fleet level that the agent supports.
     pub level: u32,
     /// Set once the host is terminated or removed. The record remains as a tombstone.
@@ -95,7 +96,8 @@ pub struct HostService {
     pub parked: Option<Operator>,
     pub staged: BTreeSet<ReleaseId>,
     /// The last staging error, by release.
-    pub stage_trouble: BTreeMap<ReleaseId, String>,
+    #[serde(rename = "stage_trouble")]
+    pub staging_errors: BTreeMap<ReleaseId, String>,
     /// The last release that failed here. It is not retried automatically.
     pub failed: Option<(ReleaseId, Failure)>,
     /// The number of consecutive changes abandoned because of infrastructure failures.
@@ -116,11 +118,11 @@ pub struct HostService {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub system: Option<Box<SystemAssignment>>,
     #[serde(default, skip_serializing_if = "crate::is_default")]
-    pub secrets: Held,
+    pub secrets: StoredSecrets,
 }
 
 impl HostService {
-    /// The `out_reason` of an unreachable host, as the state and JSON have it.
+    /// The `out_reason` of an unreachable host. This exact text appears in the stored state and in JSON output.
     pub const SILENT_REASON: &'static str = "silent";
 
     /// The `out_reason` of a drained or stopped host. It remains after `hosts admit` and `start`.
@@ -138,7 +140,7 @@ impl HostService {
             excluded: None,
             parked: None,
             staged: BTreeSet::new(),
-            stage_trouble: BTreeMap::new(),
+            staging_errors: BTreeMap::new(),
             failed: None,
             abandoned: 0,
             abandoned_reason: None,
@@ -147,7 +149,7 @@ impl HostService {
             was_stuck: false,
             overlap: Overlap::default(),
             system: None,
-            secrets: Held::default(),
+            secrets: StoredSecrets::default(),
         }
     }
 

@@ -6,7 +6,7 @@ use crate::{
     definition::{JobDefinition, Schedule},
     fleet::{
         Availability, HostService, MigrationState, Obstacle, Refusal, RolloutKind, RolloutPhase,
-        view::{Named, View},
+        view::{NamedService, View},
     },
     time::WallTime,
 };
@@ -55,14 +55,15 @@ impl<'a> View<'a> {
         self.service.last_completed()?.jobs(self.name).find(|defined| defined.name == *job)
     }
 
-    /// The schedule that should be in effect. A disabled job has none, so that enabling it runs no missed time.
+    /// The schedule that should be in effect. A disabled job has none, so that enabling the job does not catch up on the
+    /// runs that it missed.
     pub(crate) fn wanted_schedule(&self, job: &JobName) -> Option<&'a Schedule> {
         self.job_definition(job).filter(|_| !self.are_jobs_disabled()).map(|defined| &defined.schedule)
     }
 
     fn are_jobs_disabled(&self) -> bool {
         let mut hosts = self.members(self.name).peekable();
-        hosts.peek().is_some() && hosts.all(|(_, here)| here.declaration.declines_jobs)
+        hosts.peek().is_some() && hosts.all(|(_, host_service)| host_service.declaration.declines_jobs)
     }
 
     /// The job's records in all services of its application, because a push can move a job to another service.
@@ -106,29 +107,30 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The service's own downtime counts until its rollout ends, because only then do jobs get the new release.
+    /// Whether a downtime blocks jobs. A partner's downtime blocks them while it migrates. The service's own blocks
+    /// them until its rollout ends, because only then do jobs get the new release.
     fn is_in_downtime(&self) -> bool {
         let own = self.service.active().map(|active| self.companions(active)).unwrap_or_default();
-        let mut partners = self.sharing().filter_map(|(_, service)| service.active());
+        let mut partners = self.database_services().filter_map(|(_, service)| service.active());
         own.iter().any(|rollout| rollout.downtime.stopped)
             || partners.any(|rollout| rollout.downtime.stopped && rollout.phase == RolloutPhase::Migrating)
     }
 
     fn may_be_migrating(&self) -> bool {
-        self.sharing().any(|(_, service)| {
+        self.database_services().any(|(_, service)| {
             let target = service.active().and_then(|active| active.target.as_ref());
             let record = target.and_then(|target| service.migrations.get(&target.id));
             service.migration_lock.is_some()
-                || record.is_some_and(|known| matches!(known.fleet, MigrationState::Unknown { .. }))
+                || record.is_some_and(|migrations| matches!(migrations.fleet, MigrationState::Unknown { .. }))
         })
     }
 
-    fn can_run_jobs(&self, host: &HostId, here: &HostService, release: &Release) -> bool {
-        !here.declaration.declines_jobs
-            && !here.is_out()
-            && here.excluded.is_none()
-            && here.parked.is_none()
-            && self.service.is_staged(host, here, release)
+    fn can_run_jobs(&self, host: &HostId, host_service: &HostService, release: &Release) -> bool {
+        !host_service.declaration.declines_jobs
+            && !host_service.is_out()
+            && host_service.excluded.is_none()
+            && host_service.parked.is_none()
+            && self.service.is_staged(host, host_service, release)
     }
 
     /// Prefers the host of the last run, because persistent folders are per host.
@@ -145,8 +147,8 @@ impl<'a> View<'a> {
             None => 1,
         };
         self.members(self.name)
-            .filter(|(host, here)| is_allowed(host) && self.can_run_jobs(host, here, release))
-            .min_by_key(|(host, here)| (rank(host), here.current_id() != Some(&release.id)))
+            .filter(|(host, host_service)| is_allowed(host) && self.can_run_jobs(host, host_service, release))
+            .min_by_key(|(host, host_service)| (rank(host), host_service.current_id() != Some(&release.id)))
             .map(|(host, _)| host)
             .ok_or(JobWait::NoHost)
     }
@@ -168,14 +170,14 @@ impl<'a> View<'a> {
     /// Fails if the service may be running a job that matches `blocks`.
     pub(in crate::fleet) fn check_no_jobs(
         &self,
-        (name, service): Named<'_>,
+        (name, service): NamedService<'_>,
         blocks: impl Fn(&JobRun) -> bool,
     ) -> Result<(), Obstacle> {
         let Some(run) = service.jobs.values().filter_map(|job| job.running()).find(|run| blocks(run)) else {
             return Ok(());
         };
         let mut declared = self.hosts.get(&run.host).into_iter().flat_map(|host| host.services.values());
-        let is_silent = declared.any(|here| here.availability == Availability::Unknown);
+        let is_silent = declared.any(|host_service| host_service.availability == Availability::Unknown);
         let service = name.clone();
         let job = run.job.clone();
         let host = run.host.clone();
@@ -189,12 +191,12 @@ impl<'a> View<'a> {
     /// Fails unless all of the service's jobs are known to have ended.
     pub(in crate::fleet) fn check_jobs_ended(
         &self,
-        named @ (name, service): Named<'_>,
+        entry @ (name, service): NamedService<'_>,
     ) -> Result<(), Obstacle> {
         if let Some(host) = service.unreported_job_hosts.first() {
             return Err(Obstacle::JobsUnreported { service: name.clone(), host: host.clone() });
         }
-        self.check_no_jobs(named, |_| true)
+        self.check_no_jobs(entry, |_| true)
     }
 }
 

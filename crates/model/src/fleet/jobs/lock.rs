@@ -87,7 +87,11 @@ impl ServiceContext<'_> {
         let host = self.view().choose_job_host(job, |it| host.is_none_or(|host| host == it))?.clone();
         let name = by.caller.as_ref().map_or(&by.name, |caller| &caller.name).clone();
         let reply = self.grant_job(job, &host, JobTrigger::Operator(name), self.writer.at)?;
-        self.emit(None, Some(&host), EventKind::Asked { what: format!("run the job {job}"), by: by.clone() });
+        self.emit(
+            None,
+            Some(&host),
+            EventKind::OperatorAction { action: format!("run the job {job}"), by: by.clone() },
+        );
         Ok(reply)
     }
 
@@ -153,7 +157,8 @@ impl ServiceContext<'_> {
         if !self.service.unreported_job_hosts.contains(host) {
             return Ok(());
         }
-        // A job has one lock, so the host repeats its report once either run has ended.
+        // A job has only one lock. If another host holds it, refuse the report; the host retries until one of the two
+        // runs has ended.
         let mut locks = runs.iter().filter_map(|run| self.job_lock(&run.job));
         if let Some(other) = locks.find(|lock| lock.host != *host) {
             return Err(JobWait::Running(other.host.clone()).into());
@@ -183,7 +188,8 @@ impl ServiceContext<'_> {
         }
     }
 
-    /// The lost log may have started any due time, on any host. So schedules begin again, and hosts restore the locks.
+    /// Resets all jobs, because the lost part of the log may have started any scheduled run on any host. Schedules
+    /// restart from the current time, and the locks are rebuilt from the hosts' reports of their running jobs.
     pub(in crate::fleet) fn reset_jobs_after_recovery(&mut self) {
         let hosts: Vec<HostId> = self.members().map(|(host, _)| host.clone()).collect();
         for host in &hosts {

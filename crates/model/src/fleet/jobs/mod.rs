@@ -1,8 +1,8 @@
 //! Scheduled jobs (fleet level 5).
 //!
-//! P24: a due time starts at most once, and a job never overlaps itself. The leader grants a run to a host. The host
-//! then asks to start it, which succeeds once. Until then the grant can be revoked; afterwards only the host's report,
-//! its departure or an operator frees the lock (P5).
+//! P24: a job starts at most once for each scheduled time (its *due time*), and never overlaps itself. The leader
+//! grants a run to a host. The host then asks to start the run, which succeeds only once. Until then the grant can be
+//! revoked; afterwards only the host's report, its departure or an operator frees the lock (P5).
 //!
 //! Runs write no events and do not mark the service as changed: a frequent job would evict the events of rollouts,
 //! and invalidate their plans.
@@ -30,7 +30,7 @@ use crate::{
 pub struct Job {
     /// The schedule in effect.
     pub schedule: Option<Schedule>,
-    /// No due time up to this one may start. It never decreases.
+    /// Runs that are due at or before this time may no longer start. The value never decreases.
     pub handled_until: WallTime,
     pub lock: Option<JobRun>,
     pub last: Option<JobResult>,
@@ -62,7 +62,7 @@ pub struct JobRun {
 }
 
 impl JobRun {
-    /// The id that `runs list` shows. Revisions alone repeat after the loss of the log.
+    /// The id that `runs list` shows. It includes the time, because revisions can repeat if the Raft log is lost.
     #[must_use]
     pub fn id(&self) -> String {
         format!("{}.{}-{:x}{:x}", self.host, self.job, self.granted_at.0 / 1000, self.fence.revision.0)

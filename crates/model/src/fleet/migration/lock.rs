@@ -14,7 +14,9 @@ impl Service {
     /// Whether the lock's holder has reported that its program started. Not recorded for a backup, which may run twice.
     pub(in crate::fleet) fn has_started(&self, lock: &MigrationLock) -> bool {
         let state = match lock.task {
-            Task::Migrate => self.migrations.get(&lock.release.id).map(|known| known.of(&lock.host)),
+            Task::Migrate => {
+                self.migrations.get(&lock.release.id).map(|migrations| migrations.state_for(&lock.host))
+            }
             Task::Contract => self.contract.as_ref().map(|contract| &contract.state),
             Task::BackupForMigrate | Task::BackupForContract => None,
         };
@@ -39,16 +41,16 @@ impl ServiceContext<'_> {
         if let Some(lock) = &self.service.migration_lock {
             return Err(refuse(format!("{} has the lock", lock.host)));
         }
-        let here = self.host(host)?;
-        if here.excluded.is_some() {
+        let host_service = self.host(host)?;
+        if host_service.excluded.is_some() {
             return Err(Refusal::HostNotFree { host: host.clone(), state: "excluded".into() });
         }
-        if !self.service.is_staged(host, here, &release) {
+        if !self.service.is_staged(host, host_service, &release) {
             return Err(Refusal::NotStaged { host: host.clone(), release: release.id.clone() });
         }
         match self.service.migration(&release, host) {
             MigrationState::Never => (),
-            known => return Err(refuse(format!("it is {}", known.word()))),
+            state => return Err(refuse(format!("it is {}", state.label()))),
         }
         // If a new host migrates the completed release during a restart, the restart's start gates do not apply.
         let starting = rollout
@@ -67,10 +69,10 @@ impl ServiceContext<'_> {
         self.commit_downtime(&release);
         self.accept_missing_backup(&release.id);
         let per = self.service.policy.migrate;
-        let known = self.service.migrations.entry(release.id.clone());
-        let known = known.or_insert_with(|| Arc::new(Migrations::of_release(&release, per)));
+        let migrations = self.service.migrations.entry(release.id.clone());
+        let migrations = migrations.or_insert_with(|| Arc::new(Migrations::for_release(&release, per)));
         let state = MigrationState::Running { host: host.clone(), started: false };
-        Arc::make_mut(known).set(host, state.clone());
+        Arc::make_mut(migrations).set(host, state.clone());
         self.emit(rollout, Some(host), EventKind::Migration { release: release.id, state });
         Ok(())
     }
@@ -98,11 +100,11 @@ impl ServiceContext<'_> {
             self.emit_task(&lock, state);
             return Ok(());
         }
-        if let Some(known) = self.service.migrations.get_mut(&release) {
-            if *known.of(host) == state {
+        if let Some(migrations) = self.service.migrations.get_mut(&release) {
+            if *migrations.state_for(host) == state {
                 return Ok(());
             }
-            Arc::make_mut(known).set(host, state.clone());
+            Arc::make_mut(migrations).set(host, state.clone());
         }
         let rollout = self.rollout_to(&release).map(|rollout| rollout.id);
         self.emit(rollout, Some(host), EventKind::Migration { release, state });
@@ -135,9 +137,9 @@ impl ServiceContext<'_> {
             }
             MigrationEnd::NotStarted { reason } => {
                 // Count this toward the backoff, or a host that cannot start the program would be retried in a tight loop.
-                let here = self.host_mut(host)?;
-                here.abandoned = here.abandoned.saturating_add(1);
-                here.abandoned_reason = Some(reason.clone());
+                let host_service = self.host_mut(host)?;
+                host_service.abandoned = host_service.abandoned.saturating_add(1);
+                host_service.abandoned_reason = Some(reason.clone());
                 MigrationState::Never
             }
         };

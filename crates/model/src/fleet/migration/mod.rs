@@ -39,7 +39,7 @@ pub struct Migrations {
 impl Migrations {
     /// A record in which no migration has run yet.
     #[must_use]
-    pub fn of_release(release: &Release, per: MigratePer) -> Self {
+    pub fn for_release(release: &Release, per: MigratePer) -> Self {
         Self {
             per,
             fleet: MigrationState::Never,
@@ -52,7 +52,7 @@ impl Migrations {
 
     /// The state that applies to this host.
     #[must_use]
-    pub fn of(&self, host: &HostId) -> &MigrationState {
+    pub fn state_for(&self, host: &HostId) -> &MigrationState {
         match self.per {
             MigratePer::Fleet => &self.fleet,
             MigratePer::Host => self.hosts.get(host).unwrap_or(&MigrationState::Never),
@@ -123,7 +123,7 @@ impl MigrationState {
 
     /// The stable name used in replies and output.
     #[must_use]
-    pub fn word(&self) -> &'static str {
+    pub fn label(&self) -> &'static str {
         match self {
             Self::Never => "never",
             Self::NotNeeded => "not needed",
@@ -137,7 +137,7 @@ impl MigrationState {
 
 impl fmt::Display for MigrationState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.word())
+        f.write_str(self.label())
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::{
     HostId, Release, ReleaseId,
     fleet::{
-        EventKind, Halt, Halting, MigrationState, Outcome, PartState, Rollout, RolloutPhase,
+        EventKind, Halt, HaltedPhase, MigrationState, Outcome, PartState, Rollout, RolloutPhase,
         context::ServiceContext,
     },
 };
@@ -29,8 +29,8 @@ impl ServiceContext<'_> {
         host: &HostId,
         state: MigrationState,
     ) {
-        if let Some(known) = self.service.migrations.get_mut(&release.id) {
-            Arc::make_mut(known).set(host, state.clone());
+        if let Some(migrations) = self.service.migrations.get_mut(&release.id) {
+            Arc::make_mut(migrations).set(host, state.clone());
         }
         let id = self.rollout_to(&release.id).map(|rollout| rollout.id);
         self.emit(id, Some(host), EventKind::Migration { release: release.id.clone(), state: state.clone() });
@@ -39,7 +39,7 @@ impl ServiceContext<'_> {
             MigrationState::Unknown { .. } => {
                 let phase = self.rollout_to(&release.id).map(|rollout| (rollout.id, rollout.phase.clone()));
                 if let Some((id, RolloutPhase::Migrating | RolloutPhase::Rolling)) = phase {
-                    self.halt(id, Halting::Migrating, Halt::MigrationUnknown { host: host.clone() });
+                    self.halt(id, HaltedPhase::Migrating, Halt::MigrationUnknown { host: host.clone() });
                 }
             }
             _ => (),
@@ -56,7 +56,7 @@ impl ServiceContext<'_> {
             self.quarantine(release, id, &format!("its migration failed on {host}: {reason}"));
         }
         let Some((id, phase)) = rollout else { return };
-        if matches!(phase, RolloutPhase::Halted { during: Halting::Rolling, why: Halt::Failed { .. } }) {
+        if matches!(phase, RolloutPhase::Halted { during: HaltedPhase::Rolling, why: Halt::Failed { .. } }) {
             return;
         }
         if self.rollout(id).is_ok_and(Rollout::is_undo) {

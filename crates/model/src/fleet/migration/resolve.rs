@@ -24,7 +24,7 @@ impl ServiceContext<'_> {
             return self.resolve_contract(release, verdict, by).unwrap_or(Err(refusal));
         }
         self.for_partners(|partner| drop(partner.resolve_migration(release, verdict, by)));
-        if verdict == Verdict::Succeeded && had_failed && LEVEL_4 <= self.level {
+        if verdict == Verdict::Succeeded && had_failed && self.level >= LEVEL_4 {
             self.resume_after_migration(release, by)?;
         }
         Ok(Reply::Done)
@@ -37,12 +37,13 @@ impl ServiceContext<'_> {
         by: &Operator,
     ) -> Result<Reply, Refusal> {
         let verdict_text = self.verdict_reason(by);
-        let known = self.service.migrations.get_mut(release).map(Arc::make_mut);
-        let known = known.ok_or_else(|| Rejection::MigrationNeverStarted { release: release.clone() })?;
-        let open = |state: &MigrationState| match state {
+        let migrations = self.service.migrations.get_mut(release).map(Arc::make_mut);
+        let migrations =
+            migrations.ok_or_else(|| Rejection::MigrationNeverStarted { release: release.clone() })?;
+        let is_resolvable = |state: &MigrationState| match state {
             MigrationState::Unknown { .. } => true,
             MigrationState::Failed { .. } => {
-                verdict == Verdict::Retry || (verdict == Verdict::Succeeded && LEVEL_4 <= self.level)
+                verdict == Verdict::Retry || (verdict == Verdict::Succeeded && self.level >= LEVEL_4)
             }
             _ => false,
         };
@@ -51,10 +52,10 @@ impl ServiceContext<'_> {
             Verdict::Failed => MigrationState::Failed { reason: verdict_text.clone(), tail: "".into() },
             Verdict::Retry => MigrationState::Never,
         };
-        let states = std::iter::once(&mut known.fleet).chain(known.hosts.values_mut());
+        let states = std::iter::once(&mut migrations.fleet).chain(migrations.hosts.values_mut());
         let mut hosts = Vec::new();
         let mut resolved = false;
-        for state in states.filter(|state| open(state)) {
+        for state in states.filter(|state| is_resolvable(state)) {
             if let MigrationState::Unknown { host, .. } = std::mem::replace(state, new.clone()) {
                 hosts.push(host);
             }
@@ -65,14 +66,15 @@ impl ServiceContext<'_> {
         }
         let id = self.rollout_to(release).map(|rollout| rollout.id);
         self.emit(id, None, EventKind::Migration { release: release.clone(), state: new });
-        let what = format!("resolve the migration as {}", stored_text::verdict_text(verdict));
-        self.emit(id, None, EventKind::Asked { what, by: by.clone() });
+        let action = format!("resolve the migration as {}", stored_text::verdict_text(verdict));
+        self.emit(id, None, EventKind::OperatorAction { action, by: by.clone() });
         if verdict == Verdict::Failed {
             for host in &hosts {
                 self.migration_failed(release, host, &verdict_text);
             }
         }
-        // A migration that a recovery marked as unknown was never granted here, so the floor may not have risen.
+        // The floor normally rises when the migration is granted. This cluster never granted a migration that a
+        // recovery marked as unknown, so raise the floor now.
         if verdict == Verdict::Succeeded
             && let Some(release) = self.service.release(release).cloned()
         {
@@ -83,9 +85,10 @@ impl ServiceContext<'_> {
         Ok(Reply::Done)
     }
 
-    /// The stored reason of a migration that an operator has declared failed.
+    /// The reason stored for a migration that an operator has declared failed. It is replicated state, so its wording
+    /// must not change.
     pub(in crate::fleet) fn verdict_reason(&self, by: &Operator) -> String {
-        let name = if LEVEL_3 <= self.level { by.attribution() } else { by.name.clone() };
+        let name = if self.level >= LEVEL_3 { by.attribution() } else { by.name.clone() };
         format!("{name} said so")
     }
 }

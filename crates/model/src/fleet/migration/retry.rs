@@ -10,7 +10,7 @@ use crate::{
 
 impl Service {
     pub(in crate::fleet) fn has_failed_migration(&self, release: &ReleaseId) -> bool {
-        let mut states = self.migrations.get(release).into_iter().flat_map(|known| known.states());
+        let mut states = self.migrations.get(release).into_iter().flat_map(|migrations| migrations.states());
         states.any(|(_, state)| matches!(state, MigrationState::Failed { .. }))
     }
 }
@@ -19,7 +19,7 @@ impl View<'_> {
     /// The rollout's release, if its migration has failed and `RetryMigration` is available.
     pub(crate) fn retryable_migration<'r>(&self, rollout: &'r Rollout) -> Option<&'r ReleaseId> {
         let target = &rollout.target.as_ref()?.id;
-        (LEVEL_4 <= self.level && self.service.has_failed_migration(target)).then_some(target)
+        (self.level >= LEVEL_4 && self.service.has_failed_migration(target)).then_some(target)
     }
 }
 
@@ -41,7 +41,7 @@ impl ServiceContext<'_> {
         }
         self.resolve(release, Verdict::Retry, by)?;
         self.resume_after_migration(release, by)?;
-        self.try_for_sharing(|context| context.repeat_push(release, by))?;
+        self.try_for_self_and_partners(|context| context.repeat_push(release, by))?;
         match self.rollout_with(release) {
             Some(id) => Ok(Reply::Joined(id)),
             None if self.is_last_completed(release) => Ok(Reply::Done),
@@ -57,8 +57,8 @@ impl ServiceContext<'_> {
         release: &ReleaseId,
         by: &Operator,
     ) -> Result<(), Refusal> {
-        self.for_sharing(|context| drop(context.lift_quarantine(release, by)));
-        self.try_for_sharing(|context| match context.rollout_to(release) {
+        self.for_self_and_partners(|context| drop(context.lift_quarantine(release, by)));
+        self.try_for_self_and_partners(|context| match context.rollout_to(release) {
             Some(rollout) if rollout.is_halted() => context.resume_all(by).map(drop),
             _ => Ok(()),
         })
@@ -82,7 +82,7 @@ impl ServiceContext<'_> {
         };
         let mut names = Vec::new();
         for name in &failed.joint {
-            // A service without a way back has halted instead of rolling back, and was resumed.
+            // Skip a service whose rollout is still open: it halted instead of rolling back, and was just resumed.
             if self.switch_to(name, |it| it.rollout_with(release).is_some() || it.service.is_removed)? {
                 continue;
             }

@@ -3,7 +3,7 @@
 use crate::{
     Release, ReleaseId, RolloutId,
     fleet::{
-        Availability, Halt, Halting, LEVEL_3, MigrationState, PartState, Refusal, Rollout, RolloutPhase,
+        Availability, Halt, HaltedPhase, LEVEL_3, MigrationState, PartState, Refusal, Rollout, RolloutPhase,
         context::ServiceContext,
     },
 };
@@ -11,7 +11,7 @@ use crate::{
 impl ServiceContext<'_> {
     /// Whether the rollout needs the *migrating* phase. Entering it needlessly would suggest a schema change.
     pub(in crate::fleet) fn has_to_migrate(&self, id: RolloutId, target: &Release) -> bool {
-        let Some(rollout) = self.rollout(id).ok().filter(|_| LEVEL_3 <= self.level) else {
+        let Some(rollout) = self.rollout(id).ok().filter(|_| self.level >= LEVEL_3) else {
             return target.migrates;
         };
         let mut pending = rollout.parts.iter().filter(|(_, part)| part.state == PartState::Pending);
@@ -32,14 +32,14 @@ impl ServiceContext<'_> {
                 _ => None,
             });
         if let Some(host) = unknown {
-            self.halt(id, Halting::Migrating, Halt::MigrationUnknown { host });
+            self.halt(id, HaltedPhase::Migrating, Halt::MigrationUnknown { host });
         }
     }
 
     /// Resumes a rollout that waits for a verdict, once all migration results of this release are known.
     pub(in crate::fleet) fn resume_if_resolved(&mut self, release: &ReleaseId) {
         let unknown = |(_, state): (_, &MigrationState)| matches!(state, MigrationState::Unknown { .. });
-        if self.service.migrations.get(release).is_some_and(|known| known.states().any(unknown)) {
+        if self.service.migrations.get(release).is_some_and(|migrations| migrations.states().any(unknown)) {
             return;
         }
         if let Some(rollout) = self.rollout_to(release).filter(|it| !it.downtime.stopped) {
@@ -67,7 +67,7 @@ impl ServiceContext<'_> {
                 if !state.allows_start() && !silent {
                     return Err(Refusal::NotMigrated {
                         release: target.id.clone(),
-                        state: state.word().into(),
+                        state: state.label().into(),
                     });
                 }
             }

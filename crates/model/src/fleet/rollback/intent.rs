@@ -40,14 +40,15 @@ impl Operator {
 impl Rollout {
     /// Whether the rollout is a rollback of any kind.
     #[must_use]
-    pub fn goes_back(&self) -> bool {
+    pub fn is_rollback(&self) -> bool {
         match (self.intent, &self.target) {
             (None, Some(target)) if self.by.marks_legacy_rollback(target) => true,
             (intent, _) => intent.unwrap_or(self.kind.into()) == Intent::RollBack,
         }
     }
 
-    /// Whether pushes and aborts must leave this rollback alone. Below fleet level 4, that holds only for an undo.
+    /// Whether this is a rollback that pushes and aborts must not interrupt. Below fleet level 4, only the rollback of
+    /// a failed or aborted rollout is protected.
     #[must_use]
     pub fn is_protected(&self) -> bool {
         self.is_undo() || self.intent == Some(Intent::RollBack)

@@ -1,4 +1,5 @@
-//! Tracks the releases that a service has gone back from, so that returning to one is a step forward.
+//! Tracks the releases that a service has rolled back from. Deploying such a release again counts as a new deployment,
+//! and not as a rollback.
 
 use std::sync::Arc;
 
@@ -14,8 +15,8 @@ use crate::{
 pub struct Retreat {
     /// The rollout that went back.
     pub rollout: RolloutId,
-    /// A requested rollback left the release, so no rollback returns to it. If a push of an earlier release left it,
-    /// `rollback` can still revert that push, which may have come from an outdated CI job.
+    /// True if a requested rollback replaced the release; later rollbacks then skip it. False if a push of an earlier
+    /// release replaced it. That push may have come from an outdated CI job, so `rollback` can still revert it.
     pub is_rejected: bool,
 }
 
@@ -37,7 +38,7 @@ impl Service {
             .filter(|rollout| rollout.outcome() == Some(&Outcome::Completed) && !rollout.is_undo())
     }
 
-    /// Whether a requested rollback has left this release.
+    /// Whether a requested rollback has replaced this release.
     #[must_use]
     pub fn is_rejected(&self, release: &ReleaseId) -> bool {
         self.retreats.get(release).is_some_and(|retreat| retreat.is_rejected)
@@ -51,7 +52,7 @@ impl Service {
     /// The release that a plain rollback from the last completed one returns to.
     #[must_use]
     pub fn rollback_target(&self) -> Option<&Release> {
-        // A rollback then undoes the push that the loss of the log has interrupted.
+        // If the loss of the cluster's log interrupted a push, roll back that push: return to the completed release.
         let is_new = |target: &Release| self.completed.iter().all(|known| known.id != target.id);
         if self.awaits_choice()
             && self.adoption.iter().flat_map(|it| &it.checkpoint.summary.targets).any(is_new)
@@ -62,7 +63,7 @@ impl Service {
         earlier.find(|release| !self.is_rejected(&release.id) && !self.quarantine.contains_key(&release.id))
     }
 
-    /// The target of the request `Rollback`. After a rollback, it is the rolled-back release.
+    /// The target of the older request `Rollback`. Right after a rollback, this is the release that was rolled back.
     #[must_use]
     pub fn legacy_rollback_target(&self) -> Option<&Release> {
         self.completed.iter().rev().skip(1).find(|release| !self.quarantine.contains_key(&release.id))
@@ -80,7 +81,7 @@ impl Service {
         };
         if let Some(release) = push.and_then(|push| push.target.as_ref()).filter(|release| !is_kept(release))
         {
-            // If the service has now gone back from it twice, the first time was no accident.
+            // A second rollback from the same release shows that the first was intended.
             let is_rejected = self.retreats.contains_key(&release.id);
             self.record_retreat(release.id.clone(), Retreat { rollout: rollback, is_rejected });
         }
@@ -90,45 +91,47 @@ impl Service {
         if !self.is_rejected(&release) {
             self.retreats.insert(release, retreat);
         }
-        // A release that has left the history counts as new, so it passes all gates without a record.
+        // Forget releases that have left the history. A push of such a release counts as new, so gates apply anyway.
         let mut retreats = std::mem::take(&mut self.retreats);
         retreats.retain(|release, _| self.release(release).is_some());
         self.retreats = retreats;
     }
 
     /// Updates the retreats for a rollout that is about to complete.
-    pub(in crate::fleet) fn record_arrival(&mut self, id: RolloutId) {
+    pub(in crate::fleet) fn update_retreats(&mut self, id: RolloutId) {
         let lineage: Vec<ReleaseId> = self.lineage().into_iter().map(|release| release.id.clone()).collect();
         if let Some(rollout) = self.rollouts.get(&id).cloned() {
-            self.record_passed_releases(&rollout, &lineage);
+            self.record_retreats_of(&rollout, &lineage);
         }
     }
 
-    /// `lineage` is the order of releases before the rollout completed.
-    fn record_passed_releases(&mut self, rollout: &Rollout, lineage: &[ReleaseId]) {
+    /// If `rollout` returned to an earlier release, records a retreat for each newer release. `lineage` is the order of
+    /// releases before the rollout completed.
+    fn record_retreats_of(&mut self, rollout: &Rollout, lineage: &[ReleaseId]) {
         let (Some(target), RolloutKind::Push | RolloutKind::Rollback) = (&rollout.target, rollout.kind)
         else {
             return;
         };
-        let goes_back = rollout.goes_back();
+        let is_rollback = rollout.is_rollback();
         let goes_forward =
-            self.retreats.remove(&target.id).is_some_and(|retreat| retreat.is_rejected || !goes_back);
+            self.retreats.remove(&target.id).is_some_and(|retreat| retreat.is_rejected || !is_rollback);
         if goes_forward {
             return;
         }
         let predates_history =
-            goes_back && (rollout.kind == RolloutKind::Rollback || ROLLOUTS_KEPT <= self.rollouts.len());
+            is_rollback && (rollout.kind == RolloutKind::Rollback || self.rollouts.len() >= ROLLOUTS_KEPT);
         let passed = match lineage.iter().position(|release| *release == target.id) {
             Some(position) => &lineage[position + 1..],
             None if predates_history => lineage,
             None => &[],
         };
         for release in passed {
-            self.record_retreat(release.clone(), Retreat { rollout: rollout.id, is_rejected: goes_back });
+            self.record_retreat(release.clone(), Retreat { rollout: rollout.id, is_rejected: is_rollback });
         }
     }
 
-    /// Rejects the current release as soon as its rollback is accepted, so that a push of it cannot slip in behind.
+    /// Marks the current release as rejected as soon as its rollback is accepted, so that a push of that release during
+    /// the rollback cannot bypass the gates.
     pub(in crate::fleet) fn reject_current(&mut self, rollback: RolloutId, target: &Release) {
         if let Some(current) = self.last_completed().filter(|current| current.id != target.id) {
             self.record_retreat(current.id.clone(), Retreat { rollout: rollback, is_rejected: true });
@@ -140,13 +143,13 @@ impl Service {
         let mut lineage = Vec::new();
         for rollout in self.completions().cloned().collect::<Vec<_>>() {
             let Some(target) = &rollout.target else { continue };
-            self.record_passed_releases(&rollout, &lineage);
+            self.record_retreats_of(&rollout, &lineage);
             lineage.retain(|release| *release != target.id);
             lineage.push(target.id.clone());
         }
         for mut rollout in [self.active().cloned(), self.next().cloned()].into_iter().flatten() {
             if let Some(target) = &rollout.target
-                && rollout.goes_back()
+                && rollout.is_rollback()
                 && !rollout.is_undo()
                 && self.is_behind(target)
                 && !rollout.downtime.requested

@@ -1,4 +1,4 @@
-//! Decides what a rollback request does. The fleet, its preview and the CLI's support for older fleets all use this.
+//! Decides what a rollback request does. Used by the fleet machine, by previews, and by the CLI for older fleets.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,7 @@ pub struct Revert {
     pub from: Option<ReleaseId>,
     /// Defaults to the newest earlier release that was neither rolled back nor quarantined.
     pub to: Option<ReleaseId>,
-    /// Also quarantine the release that the service leaves.
+    /// Also quarantine the release that is rolled back.
     pub quarantine: bool,
     /// Apply the staged changes of secrets with the rollback.
     #[serde(default, skip_serializing_if = "crate::is_default")]
@@ -37,7 +37,7 @@ pub struct RevertInput<'a> {
     pub running: BTreeSet<ReleaseId>,
     /// Gates, alarms or a freeze apply to the active rollout.
     pub is_gated: bool,
-    /// One of them holds the active rollout, which has changed no host.
+    /// A gate, an alarm or a freeze is blocking the active rollout, and that rollout has not changed any host.
     pub is_held: bool,
 }
 
@@ -50,7 +50,7 @@ pub enum RevertAction<'a> {
     /// Abort this rollout, and undo its changes.
     Abort(&'a Rollout),
     RollBack(&'a Release),
-    /// The named target is a step forward, so it is pushed and must pass all gates.
+    /// Moving to the named target does not count as a rollback, so it is pushed and must pass all gates.
     Deploy(&'a Release),
 }
 
@@ -59,7 +59,7 @@ pub enum RevertAction<'a> {
 pub struct RevertPlan<'a> {
     pub input: &'a RevertInput<'a>,
     pub action: RevertAction<'a>,
-    /// The release that the service leaves.
+    /// The release that is rolled back.
     pub from: Option<ReleaseId>,
     pub quarantine: Option<ReleaseId>,
 }
@@ -126,19 +126,19 @@ impl Revert {
         // After a failed joint push, some services are rolling back, and the unchanged ones already run the target.
         let undo = inputs.iter().filter_map(|input| input.service.active()).find(|active| active.is_undo());
         let destination = undo.filter(|_| self.is_plain()).and_then(|undo| undo.target.as_ref());
-        // A later joint push may be active in those already, and wait for the others.
+        // In an unchanged service, a later joint push may already be active, but waiting for the others to roll back.
         let awaits_undo = |active: &Rollout| {
             let mut others = inputs.iter().filter_map(|input| input.service.next);
             active.has_changed_no_host() && others.any(|queued| queued == active.id)
         };
-        let has_arrived = |service: &Service| {
+        let is_on_target = |service: &Service| {
             service.active().is_none_or(awaits_undo)
                 && service.last_completed().zip(destination).is_some_and(|(own, to)| own.has_same_code(to))
         };
-        let moving = inputs.iter().filter(|input| !has_arrived(input.service));
+        let moving = inputs.iter().filter(|input| !is_on_target(input.service));
         let mut plans = moving.map(|input| input.plan(self)).collect::<Result<Vec<_>, _>>()?;
         if plans.iter().any(|plan| matches!(plan.action, RevertAction::Deploy(_))) {
-            // A joint rollout is held as a whole, so a step forward for one service is one for all.
+            // Gates block a joint rollout as a whole, so if one service needs a gated push, all services get one.
             for plan in &mut plans {
                 if let RevertAction::RollBack(target) = plan.action {
                     plan.action = RevertAction::Deploy(target);
@@ -180,7 +180,8 @@ fn check_joint(plans: &[RevertPlan<'_>]) -> Result<(), Rejection> {
         };
         return Err(Rejection::RollbacksDiffer { services, plans: plans.iter().map(describe).collect() });
     }
-    // Such a joint rollout needs a shared database, and a rollback must not link services as a side effect.
+    // A joint rollout with a migration or schema needs a shared database. A rollback must not make services share one
+    // as a side effect, so they must do so already.
     let has_database =
         matches!(first.action, RollBack(to) | Deploy(to) if to.migrates || 0 < to.generation());
     if has_database
@@ -192,20 +193,20 @@ fn check_joint(plans: &[RevertPlan<'_>]) -> Result<(), Rejection> {
 }
 
 impl<'a> RevertInput<'a> {
-    /// The active rollout, if it is held and no host runs its release. Aborting it would roll nothing back, so a
-    /// rollback drops it and leaves the completed release.
+    /// The active rollout, if gates block it and no host runs its release. Aborting it would roll nothing back, so a
+    /// rollback drops that rollout, and rolls back the last completed release instead.
     #[must_use]
     pub fn dropped(&self) -> Option<&'a Rollout> {
         let lineage = self.service.lineage();
         let has_no_canary = self.running.iter().all(|id| lineage.iter().any(|release| release.id == *id));
         let active =
             self.service.active().filter(|active| active.paused.is_none() && active.reboot.is_none())?;
-        (self.is_held && has_no_canary && !lineage.is_empty() && !active.goes_back()).then_some(active)
+        (self.is_held && has_no_canary && !lineage.is_empty() && !active.is_rollback()).then_some(active)
     }
 
     /// The rollout that determines where the service is going.
     fn rollout(&self) -> Option<&'a Rollout> {
-        let queued_rollback = self.service.next().filter(|next| next.goes_back());
+        let queued_rollback = self.service.next().filter(|next| next.is_rollback());
         queued_rollback.or(self.service.active().filter(|_| self.dropped().is_none()))
     }
 
@@ -218,7 +219,8 @@ impl<'a> RevertInput<'a> {
     /// The last push, if it was already undone. A plain rollback then goes further back than the caller may expect.
     #[must_use]
     pub fn failed_push(&self) -> Option<&'a Rollout> {
-        let (service, dropped) = (self.service, self.dropped().map(|rollout| rollout.id));
+        let service = self.service;
+        let dropped = self.dropped().map(|rollout| rollout.id);
         let last =
             service.rollouts.values().rfind(|rollout| !rollout.is_undo() && Some(rollout.id) != dropped)?;
         let is_settled = self.rollout().is_none() && !service.mixed && service.last_completed().is_some();
@@ -232,9 +234,9 @@ impl<'a> RevertInput<'a> {
             .map(|to| self.service.release(to).ok_or_else(|| self.unknown(to)))
             .transpose()?;
         let action = match (&request.from, to, self.rollout()) {
-            (Some(from), ..) => self.leave(from, to)?,
+            (Some(from), ..) => self.revert_from(from, to)?,
             (None, None, Some(rollout)) if self.is_failed_revert(rollout) => self.start(None)?,
-            (None, None, Some(rollout)) if rollout.goes_back() => RevertAction::Join(rollout),
+            (None, None, Some(rollout)) if rollout.is_rollback() => RevertAction::Join(rollout),
             (None, None, Some(rollout)) => self.abort(rollout),
             (None, ..) => self.start(to)?,
         };
@@ -252,10 +254,12 @@ impl<'a> RevertInput<'a> {
             && rollout.target.as_ref().is_some_and(|to| self.service.quarantine.contains_key(&to.id))
     }
 
-    fn leave(&self, from: &ReleaseId, to: Option<&'a Release>) -> Result<RevertAction<'a>, Refusal> {
-        let (service, release) = (self.service, from.clone());
+    fn revert_from(&self, from: &ReleaseId, to: Option<&'a Release>) -> Result<RevertAction<'a>, Refusal> {
+        let service = self.service;
+        let release = from.clone();
         let is_from = |release: Option<&Release>| release.is_some_and(|release| release.id == *from);
-        let (still_runs, is_completed) = (self.running.contains(from), is_from(service.last_completed()));
+        let still_runs = self.running.contains(from);
+        let is_completed = is_from(service.last_completed());
         if !still_runs
             && service.release(from).is_none()
             && !service.rollouts.values().any(|old| is_from(old.before.as_ref()))
@@ -273,7 +277,7 @@ impl<'a> RevertInput<'a> {
                 _ if !still_runs && !is_completed => Ok(RevertAction::Nothing),
                 Some(_) => self.start(to),
                 // Do not join a rollout that a gate can hold for days.
-                None if self.is_gated && !rollout.goes_back() => {
+                None if self.is_gated && !rollout.is_rollback() => {
                     self.start(service.last_completed().filter(|_| !is_completed))
                 }
                 None if self.is_failed_revert(rollout) => self.start(None),
@@ -284,7 +288,7 @@ impl<'a> RevertInput<'a> {
             },
             None if !is_completed && !still_runs => Ok(RevertAction::Nothing),
             _ if is_completed || to.is_some() => self.start(to),
-            Some(rollout) if rollout.goes_back() => {
+            Some(rollout) if rollout.is_rollback() => {
                 Err(Rejection::RollingBackTo { rollout: rollout.id, release }.into())
             }
             Some(rollout) => Ok(self.abort(rollout)),
@@ -293,7 +297,8 @@ impl<'a> RevertInput<'a> {
         }
     }
 
-    /// Undoing a fix that replaced a half-done rollback would deploy the bad release again, so that rollback is repeated.
+    /// Aborts `rollout`, unless that would return to an unusable release: one whose unfinished rollback `rollout` has
+    /// replaced, or one that is ahead of a restored database. Then rolls back to an earlier release instead.
     fn abort(&self, rollout: &'a Rollout) -> RevertAction<'a> {
         let is_fix = rollout.before.as_ref().is_some_and(|before| self.service.is_rejected(&before.id));
         let is_restored = rollout.before.as_ref().is_some_and(|before| self.service.is_ahead(before));
@@ -341,7 +346,7 @@ impl<'a> RevertInput<'a> {
                 Ok(())
             }
             // An abort starts the previous release only if some hosts have stopped running it.
-            RevertAction::Abort(active) if 0 < active.waves || active.downtime.stopped => {
+            RevertAction::Abort(active) if active.waves > 0 || active.downtime.stopped => {
                 service.check_floor(target)
             }
             _ => Ok(()),
@@ -355,7 +360,7 @@ impl<'a> RevertInput<'a> {
         action: RevertAction<'_>,
     ) -> Result<(), Ambiguity> {
         match (&request.from, self.rollout()) {
-            (None, Some(rollout)) if rollout.goes_back() => Err(Ambiguity::RollingBack),
+            (None, Some(rollout)) if rollout.is_rollback() => Err(Ambiguity::RollingBack),
             (None, Some(rollout)) if rollout.has_changed_no_host() => Err(Ambiguity::NotStarted),
             (None, None) if self.failed_push().is_some() || self.service.mixed => {
                 Err(Ambiguity::LastPushFailed)

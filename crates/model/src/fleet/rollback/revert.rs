@@ -35,16 +35,16 @@ impl<'a> View<'a> {
     fn revert_inputs(&self, request: &Revert) -> Result<Vec<RevertInput<'a>>, Refusal> {
         let mut inputs: Vec<RevertInput<'a>> = Vec::new();
         for name in [self.name].into_iter().chain(&request.also) {
-            let (name, service) = self.named(name).ok_or_else(|| Refusal::UnknownService {
+            let (name, service) = self.find_service(name).ok_or_else(|| Refusal::UnknownService {
                 service: name.clone(),
                 declared: self.all.iter().map(|(name, _)| (*name).clone()).collect(),
             })?;
             if inputs.iter().any(|input| input.name == name) {
                 return Err(Rejection::DuplicateService { service: name.clone() }.into());
             }
-            let running = self.included(name).flat_map(|(_, here)| {
-                let started = here.change.iter().filter(|change| change.phase != PhaseKind::Granted);
-                here.current.iter().chain(started.flat_map(|change| &change.to))
+            let running = self.included_hosts(name).flat_map(|(_, host_service)| {
+                let started = host_service.change.iter().filter(|change| change.phase != PhaseKind::Granted);
+                host_service.current.iter().chain(started.flat_map(|change| &change.to))
             });
             inputs.push(RevertInput {
                 name,
@@ -101,9 +101,9 @@ impl ServiceContext<'_> {
             }
             RevertAction::RollBack(target) => {
                 let target = target.clone();
-                let named = request.to.as_ref().map(|_| &target);
+                let explicit_target = request.to.as_ref().map(|_| &target);
                 for name in &names {
-                    self.switch_to(name, |context| context.start_if_restored(named, by))??;
+                    self.switch_to(name, |context| context.start_if_restored(explicit_target, by))??;
                 }
                 self.start_rollback(&names, &target, by)?
             }
@@ -120,7 +120,7 @@ impl ServiceContext<'_> {
             }
         };
         if request.with_staged_secrets {
-            self.take_staged_secrets(&names, &reply)?;
+            self.apply_staged_secrets(&names, &reply)?;
         }
         if let (Reply::Accepted(id) | Reply::Joined(id), true) = (&reply, request.urgent) {
             for name in &names {
@@ -130,7 +130,7 @@ impl ServiceContext<'_> {
             }
         }
         for (name, release) in &quarantines {
-            self.switch_to(name, |context| context.quarantine_when_left(release, &reply, by))??;
+            self.switch_to(name, |context| context.quarantine_rolled_back(release, &reply, by))??;
         }
         Ok(reply)
     }
@@ -147,10 +147,10 @@ impl ServiceContext<'_> {
         }
         self.switch_to(&names[0], |context| context.abort(false, by))??;
         let view = self.view();
-        Ok(names.iter().find_map(|name| view.named(name)?.1.active).unwrap_or(id))
+        Ok(names.iter().find_map(|name| view.find_service(name)?.1.active).unwrap_or(id))
     }
 
-    /// A queued push would start after the rollback, although it is the older request.
+    /// Aborts the queued push. Otherwise it would start after the rollback, although it is the older request.
     fn abort_queued(&mut self) {
         if let Some(next) = self.service.next {
             self.finish(next, &Outcome::Aborted);
@@ -182,7 +182,8 @@ impl ServiceContext<'_> {
         self.check_deployable(target)?;
         self.check_floor(target)?;
         let must_replace = |id| {
-            self.rollout(id).is_ok_and(|open| !open.goes_back() || open.is_halted() || open.paused.is_some())
+            self.rollout(id)
+                .is_ok_and(|open| !open.is_rollback() || open.is_halted() || open.paused.is_some())
         };
         Ok(self.existing_rollout_to(target).filter(|id| !must_replace(*id)))
     }
@@ -217,14 +218,15 @@ impl ServiceContext<'_> {
         {
             let id = active.id;
             // Aborting a manual rollback would roll forward again.
-            if active.is_undo() || (LEVEL_3 <= self.level && active.kind == RolloutKind::Rollback) {
+            if active.is_undo() || (self.level >= LEVEL_3 && active.kind == RolloutKind::Rollback) {
                 return Ok(Reply::Joined(id));
             }
             return self.abort_all(&names, id, by).map(Reply::Accepted);
         }
         let release = self.service.legacy_rollback_target().cloned().ok_or(Refusal::NothingBefore)?;
-        if LEVEL_4 <= self.level {
-            // Older CLIs predict this target, and also send the request for `--to`. So it must stay, even if it lies ahead.
+        if self.level >= LEVEL_4 {
+            // Older CLIs compute this target themselves, and use this request for `--to` too. So the target must not
+            // change, even if it is a release that was rolled back.
             let to = self.service.is_rejected(&release.id).then_some(release.id);
             return self.revert(&Revert { to, ..Revert::default() }, by);
         }
@@ -233,7 +235,8 @@ impl ServiceContext<'_> {
     }
 }
 
-/// A rollback without the old secrets may have quarantined the release that they are meant for.
+/// Refuses a rollback with staged secrets if it would skip a quarantined release. The secrets may be meant for that
+/// release, which may have failed only because an earlier rollback started it without them.
 fn check_none_skipped(plan: &RevertPlan<'_>) -> Result<(), Rejection> {
     match plan.skipped().first() {
         Some(release) => {

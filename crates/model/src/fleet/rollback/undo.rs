@@ -39,11 +39,14 @@ impl ServiceContext<'_> {
     fn request_reverts(&mut self, id: RolloutId) {
         let name = self.name;
         let busy = |record: &&mut Arc<Host>| {
-            let change = record.services.get(name).and_then(|here| here.change.as_ref());
+            let change = record.services.get(name).and_then(|host_service| host_service.change.as_ref());
             change.is_some_and(|change| change.purpose.rollout() == Some(id))
         };
         for record in self.hosts.values_mut().filter(busy) {
-            let change = Arc::make_mut(record).services.get_mut(name).and_then(|here| here.change.as_mut());
+            let change = Arc::make_mut(record)
+                .services
+                .get_mut(name)
+                .and_then(|host_service| host_service.change.as_mut());
             if let Some(change) = change {
                 change.revert =
                     !matches!(change.phase, PhaseKind::Reverting | PhaseKind::Stuck | PhaseKind::Aborting);
@@ -60,11 +63,13 @@ impl ServiceContext<'_> {
         if takes_part || !matches!(rollout.kind, RolloutKind::RollbackOf { .. }) {
             return;
         }
-        let (id, kind, target) = (rollout.id, rollout.kind, rollout.target.clone());
+        let id = rollout.id;
+        let kind = rollout.kind;
+        let target = rollout.target.clone();
         let Some(part) = self.initial_parts(target.as_ref(), kind).remove(host) else { return };
-        let change = self.host(host).ok().and_then(|here| here.change.as_ref());
+        let change = self.host(host).ok().and_then(|host_service| host_service.change.as_ref());
         let has_slot = change.is_some_and(|change| change.purpose.rollout() == Some(id));
-        if LEVEL_3 <= self.level && has_slot && part.state == PartState::Pending {
+        if self.level >= LEVEL_3 && has_slot && part.state == PartState::Pending {
             // The host was excluded during its change, which is still in progress.
             self.set_part(id, host, PartState::Changing);
         } else if let Ok(rollout) = self.rollout_mut(id) {

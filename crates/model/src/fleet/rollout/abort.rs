@@ -19,12 +19,13 @@ impl ServiceContext<'_> {
         self.for_joint(id, |context| context.abort_one(id, leave, by)).map(|()| Reply::Done)
     }
 
-    /// Checks that `abort --leave` may end this rollout. After a migration without a floor, only the open rollout
-    /// prevents new hosts from starting the old release.
+    /// Checks that `abort --leave` may end this rollout. If a migration has run without raising the schema floor, only
+    /// the open rollout prevents new hosts from starting the old release.
     fn check_may_leave(&self, id: RolloutId) -> Result<(), Refusal> {
         let rollout = self.rollout(id)?;
-        let has_way_back = rollout.is_protected() || self.check_may_roll_back(id).is_ok();
-        if rollout.downtime.irreversible && rollout.before.is_some() && has_way_back && !rollout.is_undo() {
+        let has_revert_path = rollout.is_protected() || self.check_may_roll_back(id).is_ok();
+        if rollout.downtime.irreversible && rollout.before.is_some() && has_revert_path && !rollout.is_undo()
+        {
             return Err(Rejection::LeaveAfterMigration.into());
         }
         self.check_claim(rollout, Claim::Abort)
@@ -44,7 +45,7 @@ impl ServiceContext<'_> {
             }
             .into());
         }
-        // Undoing a rollback would deploy the release that it leaves.
+        // Undoing a rollback would deploy the bad release again.
         if self.rollout(id)?.is_protected() {
             return Err(Rejection::RollingBack { rollout: id }.into());
         }
@@ -69,9 +70,9 @@ impl ServiceContext<'_> {
     fn abort_one(&mut self, id: RolloutId, leave: bool, by: &Operator) -> Result<(), Refusal> {
         let restarts = self.rollout(id)?.kind == RolloutKind::Restart;
         let touched = self.needs_rollback(id) && self.rollout(id)?.reboot.is_none();
-        self.emit(Some(id), None, EventKind::Asked { what: "abort".into(), by: by.clone() });
+        self.emit(Some(id), None, EventKind::OperatorAction { action: "abort".into(), by: by.clone() });
         if self.service.next == Some(id) {
-            // This rollout of a joint push is still queued, so the hosts belong to another one.
+            // The joint push is still queued for this service, so it has changed none of the service's hosts.
             self.finish(id, &Outcome::Aborted);
         } else if touched && !leave {
             self.roll_back(id, true, by);
@@ -83,13 +84,13 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
-    /// Whether an unfinished rollback has moved some hosts. They must not converge to the release that it left.
+    /// Whether an unfinished rollback has already moved some hosts. They must not be returned to the bad release.
     fn is_partly_rolled_back(&self) -> bool {
         let Some(bad) = self.service.last_completed().filter(|current| self.service.is_rejected(&current.id))
         else {
             return false;
         };
-        let mut running = self.members().filter_map(|(_, here)| here.current.as_ref());
+        let mut running = self.members().filter_map(|(_, host_service)| host_service.current.as_ref());
         running.any(|release| release.id != bad.id && self.service.is_behind(release))
     }
 }

@@ -48,26 +48,28 @@ impl View<'_> {
 
         let progress = self.progress(active);
         let is_stalled = self.is_stalled_rollback(active);
-        // A retried job is no fix, so it replaces only a rollback that has halted.
+        // A push of a release that was already deployed, as from a retried CI job, fixes nothing. So it may replace a
+        // blocked rollback only if that rollback has halted.
         let is_retry = self
             .service
             .next()
             .and_then(|next| next.target.as_ref())
             .is_some_and(|to| self.service.retreats.contains_key(&to.id) || self.service.is_behind(to));
-        let (is_paused, is_joint) = (active.paused.is_some(), !active.joint.is_empty());
+        let is_paused = active.paused.is_some();
+        let is_joint = !active.joint.is_empty();
         let is_unstarted = progress.is_preparing
             && progress.migration != MigrationStage::Locked
             && !progress.is_down_for_migration;
         let is_before_gates = is_unstarted
-            && self.whole_push(active).any(|member| self.is_gated(member))
+            && self.push_members(active).any(|member| self.is_gated(member))
             && self
-                .whole_push(active)
+                .push_members(active)
                 .all(|member| self.progress(member).is_preparing && member.paused.is_none());
         let is_interruptible = self.is_interruptible(active);
-        // A rollout cannot take over its own stuck host, so it may never end.
-        let is_stuck = LEVEL_4 <= self.level
+        // Only another rollout can take over a stuck host, so a rollout that has one may never end by itself.
+        let is_stuck = self.level >= LEVEL_4
             && !active.is_protected()
-            && self.whole_push(active).any(|member| self.has_stuck_host(member));
+            && self.push_members(active).any(|member| self.has_stuck_host(member));
         // Replacing only one rollout of a joint push rolls the others back.
         let is_whole = !is_joint || (claim != Push && self.is_replaced_whole(active));
         let yields = is_interruptible
@@ -78,7 +80,8 @@ impl View<'_> {
                 && !progress.is_down_for_migration
                 && self.companions(active).into_iter().any(|member| self.migration_freeze(member).is_some())
         };
-        // The wait for a window or an alarm must not delay a push that goes back.
+        // Pushes wait for a change of secrets. The exception is a queued push of an earlier good release, if a window
+        // or an alarm could delay that change.
         let awaits_secrets = self.is_testing_secrets(active)
             && (claim == Push || claim == JointPush || !(self.is_next_exempt() && self.is_gated(active)));
         let busy =
@@ -91,13 +94,14 @@ impl View<'_> {
             Revert if self.is_restarting_partners(active) => Queue,
             Revert => Now,
 
-            // A wrong value would fail the push, and its release would be blamed.
+            // A wrong secret would fail the push, and its release would be blamed.
             Push | JointPush | Queued if awaits_secrets => Queue,
-            Staged if awaits_secrets => busy(active.phase.word()),
+            Staged if awaits_secrets => busy(active.phase.label()),
 
             Queued | QueuedRollback if is_stalled && is_retry && !active.is_halted() => Queue,
-            // Replacing it at once would restart the watch of alarms that guard an earlier canary.
-            Push if LEVEL_4 <= self.level && !active.gating.armed.is_empty() && yields => AfterStaging,
+            // Replacing the active rollout at once would restart the monitoring of its armed alarms, which guard hosts
+            // that are already updated.
+            Push if self.level >= LEVEL_4 && !active.gating.armed.is_empty() && yields => AfterStaging,
             // Otherwise both pushes would run when the gates open.
             Push if is_before_gates && !is_joint => Now,
             Push | Queued | QueuedRollback if yields => AfterStaging,
@@ -110,7 +114,7 @@ impl View<'_> {
             QueuedRollback if is_migration_frozen() => Now,
             QueuedRollback => Queue,
 
-            Staged if !yields => busy(active.phase.word()),
+            Staged if !yields => busy(active.phase.label()),
             // A pause applies to the service, so another push does not end it.
             Staged if is_paused => busy("paused"),
             Staged => Now,
@@ -119,11 +123,11 @@ impl View<'_> {
             JointPush
                 if is_interruptible
                     && !is_paused
-                    && (is_stuck || self.whole_push(active).any(Rollout::is_halted)) =>
+                    && (is_stuck || self.push_members(active).any(Rollout::is_halted)) =>
             {
                 Now
             }
-            // The rollback's problem may pass, whereas gates could hold the push for days.
+            // Replace a blocked rollback only without gates: it may recover, while gates could hold the push for days.
             JointPush
                 if is_interruptible
                     && !is_paused
@@ -134,8 +138,8 @@ impl View<'_> {
                 Now
             }
             JointPush if !is_paused && self.queued_members(active).next().is_some() => Now,
-            JointPush if LEVEL_4 <= self.level => Queue,
-            JointPush => busy(&format!("{} in {}", active.phase.word(), active.service)),
+            JointPush if self.level >= LEVEL_4 => Queue,
+            JointPush => busy(&format!("{} in {}", active.phase.label(), active.service)),
 
             Abort if active.is_undo() => busy("a roll back, which cannot be aborted"),
             Abort if active.is_protected() && !is_stalled && !is_paused => busy("a rollback"),
@@ -146,7 +150,7 @@ impl View<'_> {
 
             // A gate must not delay maintenance.
             Stop if is_before_gates && (progress.impact == Impact::None || active.gating.awaits_start) => Now,
-            Stop => busy(active.phase.word()),
+            Stop => busy(active.phase.label()),
         }
     }
 
@@ -173,17 +177,18 @@ impl View<'_> {
             && !matches!(rollout.phase, RolloutPhase::RollingBack { .. } | RolloutPhase::Ended { .. })
     }
 
-    /// P22: a push that waits for other releases must not keep newer pushes waiting. Only they can replace those
-    /// releases, so each would wait for the other.
+    /// P22: whether the push's migration waits for other releases to be replaced. Only a newer push can replace them,
+    /// so queueing that push behind this one would deadlock.
     fn is_blocked(&self, rollout: &Rollout) -> bool {
-        LEVEL_5 <= self.level && self.awaits_other_release(rollout)
+        self.level >= LEVEL_5 && self.awaits_other_release(rollout)
     }
 
-    /// Whether a blocked joint push yields to a push that lacks some of its services. A newer joint push may already
-    /// occupy the service that it waits for. Without a way back, an operator cannot abort it either.
+    /// Whether a blocked joint push must yield to a push that covers only some of its services. It must if the new push
+    /// is joint too, because that push may already be active in the service that the blocked one waits for. It also
+    /// must if it cannot be rolled back, because an operator then cannot abort it.
     fn must_yield_in_part(&self, active: &Rollout) -> bool {
         let is_next_joint = self.service.next().is_some_and(|next| !next.joint.is_empty());
-        self.is_blocked(active) && (is_next_joint || self.lacks_way_back(active))
+        self.is_blocked(active) && (is_next_joint || self.lacks_revert_path(active))
     }
 
     /// Whether the push in the queue can replace all rollouts of the joint push `active`.
@@ -191,7 +196,7 @@ impl View<'_> {
         let is_replaced = |member: &Rollout| {
             self.service_of(member).next == self.service.next && self.is_interruptible(member)
         };
-        self.service.next.is_some() && self.whole_push(active).all(is_replaced)
+        self.service.next.is_some() && self.push_members(active).all(is_replaced)
     }
 
     /// Whether a joint push is starting the hosts that it stopped. Ending it now could leave the other services down.
@@ -202,12 +207,12 @@ impl View<'_> {
             member.service != push.service
                 && !self.service_of(member).may_undo(member)
                 && self
-                    .included(&member.service)
-                    .any(|(host, here)| member.has_host(host) && here.current.is_none())
+                    .included_hosts(&member.service)
+                    .any(|(host, host_service)| member.has_host(host) && host_service.current.is_none())
         };
-        !push.goes_back()
+        !push.is_rollback()
             && self.has_outage(push)
-            && self.whole_push(push).all(is_running)
+            && self.push_members(push).all(is_running)
             && self.joint_members(push).any(is_stranded)
     }
 
@@ -216,9 +221,9 @@ impl View<'_> {
         let is_held = |member: &Rollout| {
             member.gating.is_held || self.check_gates(member, self.progress(member).next).is_err()
         };
-        LEVEL_5 <= self.level
+        self.level >= LEVEL_5
             && rollout.changes_secrets()
-            && !self.whole_push(rollout).any(|member| self.is_stalled(member) || is_held(member))
+            && !self.push_members(rollout).any(|member| self.is_stalled(member) || is_held(member))
     }
 
     fn is_next_exempt(&self) -> bool {
@@ -226,9 +231,9 @@ impl View<'_> {
     }
 
     fn is_stalled_rollback(&self, rollout: &Rollout) -> bool {
-        LEVEL_4 <= self.level
+        self.level >= LEVEL_4
             && rollout.is_protected()
-            && self.whole_push(rollout).any(|member| self.is_stalled(member))
+            && self.push_members(rollout).any(|member| self.is_stalled(member))
     }
 
     /// Whether this rollout has halted, has a stuck host, or cannot change a host because of its target. Lack of
@@ -239,13 +244,13 @@ impl View<'_> {
         let is_changing = member.parts.values().any(|part| part.state == PartState::Changing);
         let pending = self.members(&member.service).filter(|(host, _)| has_state(*host, PartState::Pending));
         let blocked: Vec<bool> = pending
-            .map(|(host, here)| {
+            .map(|(host, host_service)| {
                 !service.fits(target)
                     || self.check_contracted(target).is_err()
-                    || here.stage_trouble.contains_key(&target.id)
+                    || host_service.staging_errors.contains_key(&target.id)
                     || service
                         .secrets
-                        .check(host, here, target)
+                        .check(host, host_service, target)
                         .is_err_and(|why| why != MissingSecrets::Fetching)
                     || matches!(
                         service.migration(target, host),
@@ -253,19 +258,20 @@ impl View<'_> {
                     )
             })
             .collect();
-        // Before its first wave, one host blocks all.
+        // Before the rolling phase, one blocked host blocks the whole rollout.
         let can_continue = member.phase == RolloutPhase::Rolling && (is_changing || blocked.contains(&false));
         member.is_halted()
             || (!member.is_undo() && self.has_stuck_host(member))
             || (blocked.contains(&true) && !can_continue)
     }
 
-    /// Gives a conflict with a rollback its own code, because the advice for a busy rollout is to abort it.
-    pub(in crate::fleet) fn name_rollback(&self, refusal: Refusal) -> Refusal {
+    /// Turns `Busy` into `RollingBack` if the conflict is with a rollback. The advice for `Busy` is to abort the
+    /// rollout, which is wrong for a rollback.
+    pub(in crate::fleet) fn refine_busy_refusal(&self, refusal: Refusal) -> Refusal {
         let mut active = self.all.iter().filter_map(|(_, service)| service.active());
         match refusal {
             Refusal::Busy { rollout, .. }
-                if LEVEL_4 <= self.level
+                if self.level >= LEVEL_4
                     && active.any(|active| active.id == rollout && active.is_protected()) =>
             {
                 Rejection::RollingBack { rollout }.into()

@@ -21,7 +21,8 @@ pub const CHANNELS_KEPT: usize = 4;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChannelState {
     /// A fingerprint of the channel's content.
-    pub mark: String,
+    #[serde(rename = "mark")]
+    pub fingerprint: String,
     /// The revision that recorded this content.
     pub at: Revision,
     /// The release that the content names, if it could be resolved.
@@ -29,23 +30,26 @@ pub struct ChannelState {
     /// The reason why the release was not pushed.
     pub refused: Option<String>,
     /// The content may be retried, for example because its release is not published yet.
-    pub open: bool,
-    /// While `open` is set: the fingerprint of the last content that was fully handled.
+    #[serde(rename = "open")]
+    pub retryable: bool,
+    /// While `retryable` is set: the fingerprint of the last content that was fully handled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub answered: Option<String>,
+    #[serde(rename = "answered")]
+    pub last_handled: Option<String>,
 }
 
 /// The result of resolving a channel's content.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Found {
+pub enum ResolvedContent {
     Release {
         release: Release,
         #[serde(default, skip_serializing_if = "Provenance::is_empty")]
         provenance: Provenance,
     },
     /// The content does not name a usable release.
-    Unfit { reason: String },
+    #[serde(rename = "unfit")]
+    Unusable { reason: String },
 }
 
 /// The result of one poll of a channel.
@@ -56,16 +60,18 @@ pub struct ChannelReading {
     /// The stored fingerprint at the time of the poll. If that has changed since, this reading is stale.
     pub before: Option<String>,
     /// A fingerprint of the channel's content.
-    pub mark: String,
-    pub found: Found,
+    #[serde(rename = "mark")]
+    pub fingerprint: String,
+    #[serde(rename = "found")]
+    pub content: ResolvedContent,
 }
 
 impl Service {
     /// Whether a rollout was requested after revision `at`. Automatic rollbacks do not count.
     fn has_request_since(&self, at: Revision) -> bool {
-        let asked =
+        let is_requested =
             |rollout: &Rollout| !matches!(rollout.kind, RolloutKind::RollbackOf { aborted: false, .. });
-        self.rollouts.iter().any(|(id, rollout)| at.0 < id.0 && asked(rollout))
+        self.rollouts.iter().any(|(id, rollout)| at.0 < id.0 && is_requested(rollout))
     }
 }
 
@@ -75,11 +81,11 @@ impl ServiceContext<'_> {
         reading: &ChannelReading,
         by: &Operator,
     ) -> Result<Reply, Refusal> {
-        let known = self.service.channels.get(&reading.channel);
-        let same = known.filter(|state| state.mark == reading.mark);
+        let stored = self.service.channels.get(&reading.channel);
+        let same = stored.filter(|state| state.fingerprint == reading.fingerprint);
         if let Some(state) = same {
             let is_superseded = self.service.has_request_since(state.at);
-            if !state.open || matches!(reading.found, Found::Unfit { .. }) {
+            if !state.retryable || matches!(reading.content, ResolvedContent::Unusable { .. }) {
                 return Ok(Reply::Done);
             }
             if is_superseded {
@@ -88,35 +94,39 @@ impl ServiceContext<'_> {
                 self.refuse(reading, reason, false);
                 return Ok(Reply::Done);
             }
-        } else if known.map(|state| &state.mark) != reading.before.as_ref() {
-            let text = |mark: Option<&String>| mark.cloned().unwrap_or_else(|| "nothing".to_owned());
+        } else if stored.map(|state| &state.fingerprint) != reading.before.as_ref() {
+            let text =
+                |fingerprint: Option<&String>| fingerprint.cloned().unwrap_or_else(|| "nothing".to_owned());
             return Err(Refusal::Outdated {
                 assumed: format!("{} said {}", reading.channel, text(reading.before.as_ref())),
-                actual: text(known.map(|state| &state.mark)),
+                actual: text(stored.map(|state| &state.fingerprint)),
             });
         }
         let refused_before = same.and_then(|state| state.refused.clone());
-        let is_unchanged = known.is_some_and(|state| state.answered.as_ref() == Some(&reading.mark));
-        match &reading.found {
+        let is_unchanged =
+            stored.is_some_and(|state| state.last_handled.as_ref() == Some(&reading.fingerprint));
+        match &reading.content {
             // The previous content is back, for example after an error page. Pushing it again could undo a rollback.
             _ if is_unchanged => {
                 self.record_reading(reading, None, false);
                 self.touch();
                 Ok(Reply::Done)
             }
-            Found::Release { release, .. }
+            ResolvedContent::Release { release, .. }
                 if release.definition.is_some() && release.service(self.name).is_none() =>
             {
                 self.refuse(reading, format!("its deployinator.toml does not define {}", self.name), false);
                 Ok(Reply::Done)
             }
-            Found::Release { release, .. } if let Some(other) = self.has_moved_on(reading, release) => {
+            ResolvedContent::Release { release, .. }
+                if let Some(other) = self.service_with_newer_request(reading, release) =>
+            {
                 let reason =
                     format!("{other} has since moved to another release; push that one to all services");
                 self.refuse(reading, reason, false);
                 Ok(Reply::Done)
             }
-            Found::Release { release, provenance } => {
+            ResolvedContent::Release { release, provenance } => {
                 match self.push_reading(reading, release, provenance, by) {
                     Ok(reply) => Ok(reply),
                     Err(refusal) => {
@@ -139,23 +149,24 @@ impl ServiceContext<'_> {
                     }
                 }
             }
-            Found::Unfit { reason } => {
+            ResolvedContent::Unusable { reason } => {
                 self.refuse(reading, reason.clone(), true);
                 Ok(Reply::Done)
             }
         }
     }
 
-    /// Another of the release's services that has had a newer request than this content, such as a rollback. A service
-    /// that begins to follow the channel must not undo that.
-    fn has_moved_on(&self, reading: &ChannelReading, release: &Release) -> Option<ServiceName> {
+    /// Finds another service of the release that has read this content, and has since had a newer request, such as a
+    /// rollback. When this service begins to follow the channel, its joint push must not override that request.
+    fn service_with_newer_request(&self, reading: &ChannelReading, release: &Release) -> Option<ServiceName> {
         let view = self.view();
-        let mut others = release.services().filter_map(|it| view.named(&it.name));
+        let mut others = release.services().filter_map(|it| view.find_service(&it.name));
         let found = others.find(|(name, other)| {
-            let state = other.channels.get(&reading.channel).filter(|state| state.mark == reading.mark);
+            let state =
+                other.channels.get(&reading.channel).filter(|state| state.fingerprint == reading.fingerprint);
             *name != self.name
                 && state.is_some_and(|state| other.has_request_since(state.at))
-                && other.wanted().first().is_none_or(|intended| intended.id != release.id)
+                && other.wanted_releases().first().is_none_or(|intended| intended.id != release.id)
         });
         found.map(|(name, _)| name.clone())
     }
@@ -170,7 +181,8 @@ impl ServiceContext<'_> {
     ) -> Result<Reply, Refusal> {
         let view = self.view();
         let follows = |name: &ServiceName| {
-            view.members(name).any(|(_, here)| here.declaration.channel.as_ref() == Some(&reading.channel))
+            view.members(name)
+                .any(|(_, host_service)| host_service.declaration.channel.as_ref() == Some(&reading.channel))
         };
         let mut names: Vec<ServiceName> =
             release.services().map(|it| it.name.clone()).filter(follows).collect();
@@ -183,7 +195,7 @@ impl ServiceContext<'_> {
         for name in &names {
             self.switch_to(name, |context| {
                 context.record_reading(reading, None, false);
-                if 1 < names.len() {
+                if names.len() > 1 {
                     context.touch();
                 }
             })?;
@@ -191,32 +203,32 @@ impl ServiceContext<'_> {
         Ok(reply)
     }
 
-    fn refuse(&mut self, reading: &ChannelReading, reason: String, open: bool) {
+    fn refuse(&mut self, reading: &ChannelReading, reason: String, retryable: bool) {
         let channel = reading.channel.clone();
         self.emit(None, None, EventKind::ChannelRefused { channel, reason: reason.clone() });
-        self.record_reading(reading, Some(reason), open);
+        self.record_reading(reading, Some(reason), retryable);
     }
 
     /// Stores a reading, and evicts the least recently updated channels above the limit.
-    fn record_reading(&mut self, reading: &ChannelReading, refused: Option<String>, open: bool) {
-        let release = match &reading.found {
-            Found::Release { release, .. } => Some(release.id.clone()),
-            Found::Unfit { .. } => None,
+    fn record_reading(&mut self, reading: &ChannelReading, refused: Option<String>, retryable: bool) {
+        let release = match &reading.content {
+            ResolvedContent::Release { release, .. } => Some(release.id.clone()),
+            ResolvedContent::Unusable { .. } => None,
         };
         let channels = &mut self.service.channels;
-        let before = channels.get(&reading.channel).filter(|_| open && LEVEL_3 <= self.level);
-        let answered =
-            before.and_then(|it| if it.open { it.answered.clone() } else { Some(it.mark.clone()) });
+        let before = channels.get(&reading.channel).filter(|_| retryable && self.level >= LEVEL_3);
+        let last_handled = before
+            .and_then(|it| if it.retryable { it.last_handled.clone() } else { Some(it.fingerprint.clone()) });
         let state = ChannelState {
-            mark: reading.mark.clone(),
+            fingerprint: reading.fingerprint.clone(),
             at: self.writer.revision,
             release,
             refused,
-            open,
-            answered,
+            retryable,
+            last_handled,
         };
         channels.insert(reading.channel.clone(), state);
-        while CHANNELS_KEPT < channels.len() {
+        while channels.len() > CHANNELS_KEPT {
             let oldest =
                 channels.iter().min_by_key(|(_, state)| state.at).map(|(channel, _)| channel.clone());
             oldest.and_then(|oldest| channels.remove(&oldest));

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use crate::{
     HostId, RolloutId,
     fleet::{
-        Failure, Halt, Halting, Operator, Outcome, PartState, Refusal, Rejection, RolloutKind, RolloutPhase,
-        context::ServiceContext,
+        Failure, Halt, HaltedPhase, Operator, Outcome, PartState, Refusal, Rejection, RolloutKind,
+        RolloutPhase, context::ServiceContext,
     },
     policy::OnFailure,
 };
@@ -29,7 +29,9 @@ impl ServiceContext<'_> {
     /// Fails a rollout because of its release.
     fn fail(&mut self, id: RolloutId, host: &HostId, reason: &str) {
         let Some(rollout) = self.service.rollouts.get(&id) else { return };
-        let (kind, target, phase) = (rollout.kind, rollout.target.clone(), rollout.phase.clone());
+        let kind = rollout.kind;
+        let target = rollout.target.clone();
+        let phase = rollout.phase.clone();
         // Quarantine even if the push was superseded. Automatic rollbacks and restarts deploy a known good release.
         let bad_release = target.filter(|target| {
             matches!(kind, RolloutKind::Push | RolloutKind::Rollback) && !self.is_last_completed(&target.id)
@@ -37,7 +39,7 @@ impl ServiceContext<'_> {
         let Some(bad_release) = bad_release else {
             let open = matches!(
                 phase,
-                RolloutPhase::Rolling | RolloutPhase::Halted { why: Halt::SetBack { .. }, .. }
+                RolloutPhase::Rolling | RolloutPhase::Halted { why: Halt::Setback { .. }, .. }
             );
             if open && rollout.changes_secrets() && !self.are_secrets_lost() {
                 self.roll_back(id, false, &Operator::default());
@@ -49,11 +51,12 @@ impl ServiceContext<'_> {
         self.quarantine(&bad_release.id, Some(id), &format!("failed on {host}: {reason}"));
         // If a new push of the same release has superseded this one, that push fails too.
         let Some(active) = self.rollout_to(&bad_release.id) else { return };
-        let (id, phase) = (active.id, active.phase.clone());
+        let id = active.id;
+        let phase = active.phase.clone();
         match phase {
             RolloutPhase::Halted {
-                during: Halting::Rolling,
-                why: Halt::Failed { .. } | Halt::NoWayBack { .. },
+                during: HaltedPhase::Rolling,
+                why: Halt::Failed { .. } | Halt::NoRevertPath { .. },
             } => (),
             RolloutPhase::Rolling => self.apply_failure_policy(id, host),
             _ if self.needs_rollback(id) => self.apply_failure_policy(id, host),
@@ -65,14 +68,18 @@ impl ServiceContext<'_> {
     pub(in crate::fleet) fn apply_failure_policy(&mut self, id: RolloutId, host: &HostId) {
         match self.service.policy.on_failure {
             _ if self.rollout(id).is_ok_and(|it| !self.service.may_undo(it)) => {
-                self.halt(id, Halting::Rolling, Halt::NoWayBack { cause: format!("failed on {host}") });
+                self.halt(
+                    id,
+                    HaltedPhase::Rolling,
+                    Halt::NoRevertPath { cause: format!("failed on {host}") },
+                );
             }
             _ if self.rollout(id).is_ok_and(|rollout| self.view().lacks_previous_apply(rollout)) => {
                 let reason = "no release has completed, so there is no bin/apply to roll back to".into();
-                self.halt(id, Halting::Rolling, Halt::Trial { host: host.clone(), reason });
+                self.halt(id, HaltedPhase::Rolling, Halt::Trial { host: host.clone(), reason });
             }
             OnFailure::Rollback => self.roll_back(id, false, &Operator::default()),
-            OnFailure::Pause => self.halt(id, Halting::Rolling, Halt::Failed { host: host.clone() }),
+            OnFailure::Pause => self.halt(id, HaltedPhase::Rolling, Halt::Failed { host: host.clone() }),
         }
     }
 
@@ -80,7 +87,8 @@ impl ServiceContext<'_> {
         self.check_phase(id, &RolloutPhase::Rolling)?;
         let rollout = self.rollout(id)?;
         let any = |state| rollout.parts.values().any(|part| part.state == state);
-        let (failed, changing) = (any(PartState::Failed), any(PartState::Changing));
+        let failed = any(PartState::Failed);
+        let changing = any(PartState::Changing);
         let may_succeed = !rollout.is_undo() && (any(PartState::Pending) || rollout.is_proven());
         if !failed || changing || may_succeed {
             return Err(Rejection::CanContinue.into());

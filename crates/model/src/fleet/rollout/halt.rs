@@ -7,7 +7,7 @@ use crate::HostId;
 /// The phases that can be halted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Halting {
+pub enum HaltedPhase {
     /// No host has changed yet.
     Staging,
     /// The migration's result is unknown, or its backup failed.
@@ -38,7 +38,8 @@ pub enum Halt {
     BackupFailed { host: HostId, reason: String },
     /// The rollout failed after a migration that may have broken the previous release.
     #[error("{cause}; the previous release was not started, because the migration may have broken it")]
-    NoWayBack { cause: String },
+    #[serde(rename = "no_way_back")]
+    NoRevertPath { cause: String },
     /// Staging timed out.
     #[error("not staged in time on {}", hosts_and_reasons(.hosts))]
     NotStaged {
@@ -51,8 +52,9 @@ pub enum Halt {
     #[error("failed on {host}, and on_failure is pause")]
     Failed { host: HostId },
     /// A host reverted repeatedly because of infrastructure failures, or once in a trial of its second port.
-    #[error("{host} rolled back{}: {reason}", how_often(*times))]
-    SetBack {
+    #[error("{host} rolled back{}: {reason}", repeat_suffix(*times))]
+    #[serde(rename = "set_back")]
+    Setback {
         host: HostId,
         times: u32,
         /// The reason for the last revert.
@@ -60,7 +62,7 @@ pub enum Halt {
     },
 }
 
-fn how_often(times: u32) -> String {
+fn repeat_suffix(times: u32) -> String {
     if times == 1 {
         String::new()
     } else {

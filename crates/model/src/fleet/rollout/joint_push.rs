@@ -7,7 +7,7 @@ use super::admission::{Admission, Claim};
 use crate::{
     RolloutId, ServiceName,
     fleet::{
-        Availability, Fleet, Halt, Halting, LEVEL_4, Obstacle, Operator, Outcome, PartState, Refusal,
+        Availability, Fleet, Halt, HaltedPhase, LEVEL_4, Obstacle, Operator, Outcome, PartState, Refusal,
         Rollout, RolloutPhase, Service, View,
         context::{EventWriter, ServiceContext},
     },
@@ -24,11 +24,11 @@ impl Rollout {
 impl<'a> View<'a> {
     /// The rollouts of a joint push, in order. Empty for a push to a single service.
     pub(crate) fn joint_members(&self, rollout: &Rollout) -> impl Iterator<Item = &'a Rollout> {
-        rollout.joint.iter().filter_map(|name| Some(&**self.named(name)?.1.rollouts.get(&rollout.id)?))
+        rollout.joint.iter().filter_map(|name| Some(&**self.find_service(name)?.1.rollouts.get(&rollout.id)?))
     }
 
     /// The rollout itself, and the other rollouts of its joint push.
-    pub(in crate::fleet) fn whole_push(&self, rollout: &'a Rollout) -> impl Iterator<Item = &'a Rollout> {
+    pub(in crate::fleet) fn push_members(&self, rollout: &'a Rollout) -> impl Iterator<Item = &'a Rollout> {
         self.joint_members(rollout).filter(|other| other.service != rollout.service).chain([rollout])
     }
 
@@ -42,13 +42,14 @@ impl<'a> View<'a> {
     /// Checks that the other services of a queued joint push have staged it, and that their active rollouts yield.
     pub(crate) fn check_joint_takeover(&self, rollout: &Rollout) -> Result<(), Obstacle> {
         let is_ready = |member: &Rollout| {
-            let (Some((name, service)), Some(target)) = (self.named(&member.service), &member.target) else {
+            let (Some((name, service)), Some(target)) = (self.find_service(&member.service), &member.target)
+            else {
                 return false;
             };
-            let is_staged = self.members(name).all(|(host, here)| {
+            let is_staged = self.members(name).all(|(host, host_service)| {
                 !member.has_host(host)
-                    || service.is_staged(host, here, target)
-                    || here.availability == Availability::Unknown
+                    || service.is_staged(host, host_service, target)
+                    || host_service.availability == Availability::Unknown
             });
             let may_replace = |active| {
                 member.phase == RolloutPhase::Staging
@@ -78,9 +79,9 @@ impl<'a> View<'a> {
     /// updated their hosts.
     fn check_members(&self, rollout: &Rollout, in_order: bool) -> Result<(), Obstacle> {
         let mut earlier = self.joint_members(rollout).take_while(|it| it.service != rollout.service);
-        let held =
+        let blocked =
             self.joint_members(rollout).find(|it| it.phase != RolloutPhase::Rolling || it.paused.is_some());
-        let first = held.or_else(|| earlier.find(|it| in_order && !it.is_rolled_out()));
+        let first = blocked.or_else(|| earlier.find(|it| in_order && !it.is_rolled_out()));
         first.map_or(Ok(()), |it| Err(Obstacle::OtherService { service: it.service.clone() }))
     }
 
@@ -106,7 +107,7 @@ impl Fleet {
                 name.clone(),
                 active.id,
                 replaced,
-                format!("the rollout of {} is {}", cause.service, cause.phase.word()),
+                format!("the rollout of {} is {}", cause.service, cause.phase.label()),
             ))
         };
         for (name, id, replaced, cause) in self.services.iter().filter_map(failed).collect::<Vec<_>>() {
@@ -157,13 +158,14 @@ impl ServiceContext<'_> {
         } else if !self.needs_rollback(id) {
             let view = self.view();
             let is_untouched =
-                self.rollout(id).is_ok_and(|it| view.whole_push(it).all(Rollout::has_changed_no_host));
+                self.rollout(id).is_ok_and(|it| view.push_members(it).all(Rollout::has_changed_no_host));
             self.finish(
                 id,
-                &replaced.filter(|_| LEVEL_4 <= self.level && is_untouched).unwrap_or(Outcome::Failed),
+                &replaced.filter(|_| self.level >= LEVEL_4 && is_untouched).unwrap_or(Outcome::Failed),
             );
-        } else if LEVEL_4 <= self.level && self.service.rollouts.contains_key(&self.new_rollout_id()) {
-            // The undo would overwrite the rollout that this entry began. The planner proposes another entry for it.
+        } else if self.level >= LEVEL_4 && self.service.rollouts.contains_key(&self.new_rollout_id()) {
+            // A rollout's id is its log revision, and this entry has already begun a rollout. So the rollback must wait
+            // for another entry, which the planner proposes.
             self.touch();
         } else if self.rollout(id).is_ok_and(|it| self.service.may_undo(it)) {
             self.roll_back(id, false, &Operator::default());
@@ -171,7 +173,7 @@ impl ServiceContext<'_> {
             // Detach the rollout from the joint push, so that the operator's decision affects only this service.
             rollout.joint.clear();
             if !matches!(rollout.phase, RolloutPhase::Halted { .. }) {
-                self.halt(id, Halting::Rolling, Halt::NoWayBack { cause });
+                self.halt(id, HaltedPhase::Rolling, Halt::NoRevertPath { cause });
             }
         }
     }

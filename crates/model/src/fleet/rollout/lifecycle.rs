@@ -5,14 +5,14 @@ use std::sync::Arc;
 use crate::{
     Release, RolloutId,
     fleet::{
-        Advance, COMPLETED_KEPT, Downtime, EventKind, Gating, Halt, Halting, Host, LEVEL_4, Operator,
+        Advance, COMPLETED_KEPT, Downtime, EventKind, Gating, Halt, HaltedPhase, Host, LEVEL_4, Operator,
         Outcome, OverlapTest, PartState, Provenance, ROLLOUTS_KEPT, Refusal, Rejection, Rollout, RolloutKind,
         RolloutPhase, RolloutSecrets, Timer, context::ServiceContext,
     },
 };
 
 impl ServiceContext<'_> {
-    /// A rollout is named after its log entry, so one entry can begin only one rollout per service.
+    /// A rollout's id is the revision of its log entry, so one entry can begin only one rollout per service.
     pub(in crate::fleet) fn new_rollout_id(&self) -> RolloutId {
         RolloutId(self.writer.revision.0)
     }
@@ -49,7 +49,7 @@ impl ServiceContext<'_> {
             reboot: None,
             gating: Gating::default(),
             quarantines: None,
-            intent: (LEVEL_4 <= self.level).then(|| kind.into()),
+            intent: (self.level >= LEVEL_4).then(|| kind.into()),
             warnings: Vec::new(),
             secrets: RolloutSecrets::default(),
             urgent: false,
@@ -64,15 +64,15 @@ impl ServiceContext<'_> {
     }
 
     fn prune_rollouts(&mut self) {
-        while ROLLOUTS_KEPT < self.service.rollouts.len() {
+        while self.service.rollouts.len() > ROLLOUTS_KEPT {
             let ended = self.service.rollouts.values().find(|rollout| rollout.outcome().is_some());
             let Some(oldest) = ended.map(|rollout| rollout.id) else { return };
-            let gone = self.service.rollouts.remove(&oldest).and_then(|rollout| rollout.target.clone());
-            let Some(gone) = gone else { continue };
+            let pruned = self.service.rollouts.remove(&oldest).and_then(|rollout| rollout.target.clone());
+            let Some(pruned) = pruned else { continue };
             // Migration results are kept permanently, so drop their output (up to 16 KiB each) to limit growth.
             let mut targets = self.service.rollouts.values().filter_map(|rollout| rollout.target.as_ref());
-            let kept = targets.any(|target| target.has_same_code(&gone));
-            if let Some(migrations) = self.service.migrations.get_mut(&gone.id).filter(|_| !kept) {
+            let is_referenced = targets.any(|target| target.has_same_code(&pruned));
+            if let Some(migrations) = self.service.migrations.get_mut(&pruned.id).filter(|_| !is_referenced) {
                 Arc::make_mut(migrations).discard_output();
             }
         }
@@ -81,28 +81,31 @@ impl ServiceContext<'_> {
     pub(in crate::fleet) fn set_phase(&mut self, id: RolloutId, phase: RolloutPhase) {
         if let Ok(rollout) = self.rollout_mut(id) {
             rollout.phase = phase.clone();
-            self.emit(Some(id), None, EventKind::RolloutMoved { phase });
+            self.emit(Some(id), None, EventKind::RolloutPhaseChanged { phase });
         }
         self.start_staging_next();
     }
 
-    pub(in crate::fleet) fn halt(&mut self, id: RolloutId, during: Halting, why: Halt) {
+    pub(in crate::fleet) fn halt(&mut self, id: RolloutId, during: HaltedPhase, why: Halt) {
         self.revoke_unstarted(id);
         self.set_phase(id, RolloutPhase::Halted { during, why });
     }
 
     pub(in crate::fleet) fn halt_step(&mut self, id: RolloutId, why: &Halt) -> Result<(), Refusal> {
         let (phase, during) = match why {
-            Halt::Trial { .. } => (RolloutPhase::Rolling, Halting::Rolling),
-            _ => (RolloutPhase::Staging, Halting::Staging),
+            Halt::Trial { .. } => (RolloutPhase::Rolling, HaltedPhase::Rolling),
+            _ => (RolloutPhase::Staging, HaltedPhase::Staging),
         };
         self.check_phase(id, &phase)?;
         match why {
             Halt::Trial { host, reason } if self.rollout(id)?.is_undo() => {
                 self.skip_in_rollback(id, host, reason)?;
             }
-            // No alarm is read during a rollback. Once it has ended, the canaries return to the completed release.
-            _ if during == Halting::Staging && self.view().leaves_canaries_unguarded(self.rollout(id)?) => {
+            // Fail the rollback instead of halting it, because no alarm monitors the canary hosts while it is open.
+            // Once it has ended, those hosts return to the completed release.
+            _ if during == HaltedPhase::Staging
+                && self.view().leaves_canaries_unguarded(self.rollout(id)?) =>
+            {
                 self.finish(id, &Outcome::Failed);
             }
             _ => self.halt(id, during, why.clone()),
@@ -131,7 +134,7 @@ impl ServiceContext<'_> {
             .iter()
             .find(|(_, part)| matches!(part.state, PartState::Pending | PartState::Changing));
         if let Some((host, part)) = open {
-            return Err(Refusal::HostNotFree { host: host.clone(), state: part.state.word().into() });
+            return Err(Refusal::HostNotFree { host: host.clone(), state: part.state.label().into() });
         }
         let failed = rollout.parts.values().any(|part| part.state == PartState::Failed);
         if failed && rollout.is_undo() {
@@ -152,21 +155,23 @@ impl ServiceContext<'_> {
     /// Ends a rollout, and promotes the queued one. Ending a rollback also ends the rollout that it undid.
     pub(in crate::fleet) fn finish(&mut self, id: RolloutId, outcome: &Outcome) {
         self.revoke_unstarted(id);
-        if LEVEL_4 <= self.level && *outcome == Outcome::Completed {
-            self.service.record_arrival(id);
+        if self.level >= LEVEL_4 && *outcome == Outcome::Completed {
+            self.service.update_retreats(id);
         }
         let at = self.writer.at;
         let Ok(rollout) = self.rollout_mut(id) else { return };
         rollout.phase = RolloutPhase::Ended { outcome: outcome.clone() };
         rollout.ended = Some(at);
-        let (kind, target) = (rollout.kind, rollout.target.clone());
+        let kind = rollout.kind;
+        let target = rollout.target.clone();
         self.emit(Some(id), None, EventKind::RolloutEnded { outcome: outcome.clone() });
         if *outcome == Outcome::Completed {
             self.record_completion(id, kind, target);
         }
         if let RolloutKind::RollbackOf { rollout: cause, aborted } = kind {
-            let first = self.service.rollouts.get(&cause).is_some_and(|cause| cause.before.is_none());
-            self.finish(cause, &outcome_after_rollback(outcome, aborted, first));
+            let is_first_release =
+                self.service.rollouts.get(&cause).is_some_and(|cause| cause.before.is_none());
+            self.finish(cause, &outcome_after_rollback(outcome, aborted, is_first_release));
         }
         if self.service.active == Some(id) {
             self.service.active = None;
@@ -182,10 +187,12 @@ impl ServiceContext<'_> {
     /// Resets the setback counters. They belong to the active rollout, so replacing the queued one must not reset them.
     pub(super) fn reset_setbacks(&mut self) {
         let name = self.name;
-        let had = |record: &Arc<Host>| record.services.get(name).is_some_and(|here| here.setbacks != 0);
-        for record in self.hosts.values_mut().filter(|record| had(record)) {
-            if let Some(here) = Arc::make_mut(record).services.get_mut(name) {
-                here.setbacks = 0;
+        let has_setbacks = |record: &Arc<Host>| {
+            record.services.get(name).is_some_and(|host_service| host_service.setbacks != 0)
+        };
+        for record in self.hosts.values_mut().filter(|record| has_setbacks(record)) {
+            if let Some(host_service) = Arc::make_mut(record).services.get_mut(name) {
+                host_service.setbacks = 0;
             }
         }
     }
@@ -208,10 +215,10 @@ impl ServiceContext<'_> {
     }
 }
 
-fn outcome_after_rollback(rollback: &Outcome, aborted: bool, first: bool) -> Outcome {
+fn outcome_after_rollback(rollback: &Outcome, aborted: bool, is_first_release: bool) -> Outcome {
     match rollback {
         Outcome::Completed if aborted => Outcome::Aborted,
-        Outcome::Completed if first => Outcome::Failed,
+        Outcome::Completed if is_first_release => Outcome::Failed,
         Outcome::Completed => Outcome::RolledBack,
         _ => Outcome::RollbackFailed,
     }

@@ -9,7 +9,7 @@ impl ServiceContext<'_> {
     pub(in crate::fleet) fn check_idle(&self) -> Result<(), Refusal> {
         self.service
             .active()
-            .map_or(Ok(()), |it| Err(Refusal::Busy { rollout: it.id, phase: it.phase.word().into() }))
+            .map_or(Ok(()), |it| Err(Refusal::Busy { rollout: it.id, phase: it.phase.label().into() }))
     }
 
     pub(super) fn active_id(&self) -> Result<RolloutId, Refusal> {
@@ -25,7 +25,10 @@ impl ServiceContext<'_> {
         if actual == phase {
             return Ok(());
         }
-        Err(Refusal::Outdated { assumed: format!("{id} is {}", phase.word()), actual: actual.word().into() })
+        Err(Refusal::Outdated {
+            assumed: format!("{id} is {}", phase.label()),
+            actual: actual.label().into(),
+        })
     }
 
     /// The active rollout, if this release is its target.
@@ -34,6 +37,7 @@ impl ServiceContext<'_> {
         active.target.as_ref().is_some_and(|target| target.id == *release).then_some(active)
     }
 
+    /// The queued or active rollout whose target is this release.
     pub(in crate::fleet) fn rollout_with(&self, release: &ReleaseId) -> Option<RolloutId> {
         let open = [self.service.next(), self.service.active()].into_iter().flatten();
         open.into_iter()

@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     HostId, Policy, Release, RolloutId, ServiceName,
-    fleet::{Downtime, Failure, Gating, Halt, Halting, Intent, Operator, Provenance, Warning},
+    fleet::{Downtime, Failure, Gating, Halt, HaltedPhase, Intent, Operator, Provenance, Warning},
     system::Reboot,
     time::WallTime,
 };
@@ -48,6 +48,7 @@ pub struct Rollout {
     pub phase: RolloutPhase,
     /// The operator who paused the rollout.
     pub paused: Option<Operator>,
+    /// Each participating host's wave and progress.
     pub parts: BTreeMap<HostId, Part>,
     /// Number of waves started; the first is the canary wave.
     pub waves: u32,
@@ -157,8 +158,8 @@ impl Rollout {
     /// P7: whether a new host may join the rollout. It may once the canary wave has soaked, or if all original hosts
     /// have been dropped, because an acknowledged push must not be lost (P11).
     #[must_use]
-    pub fn takes_joiners(&self) -> bool {
-        let soaked = self.is_proven() && (1 < self.waves || (self.waves == 1 && self.wave_soaked));
+    pub fn accepts_joiners(&self) -> bool {
+        let soaked = self.is_proven() && (self.waves > 1 || (self.waves == 1 && self.wave_soaked));
         match self.phase {
             RolloutPhase::Rolling if self.kind == RolloutKind::Push => soaked || self.has_no_hosts(),
             // Otherwise the new host would get the release that is being rolled back.
@@ -176,7 +177,7 @@ impl Rollout {
         if let Some(parts) = parts {
             (self.parts, self.waves, self.wave_soaked) = (parts, 0, true);
             (self.gating.started, self.gating.awaits_start, self.gating.awaits_wave) = (false, false, false);
-            // From fleet level 4, the alarms keep guarding the canary of an earlier push.
+            // From fleet level 4, where `intent` is set, alarms stay armed for hosts that an earlier push has updated.
             if self.intent.is_none() || self.downtime.stopped {
                 self.gating.armed.clear();
             }
@@ -228,7 +229,7 @@ pub enum RolloutPhase {
     /// Stopped until an operator decides.
     Halted {
         /// The interrupted phase.
-        during: Halting,
+        during: HaltedPhase,
         why: Halt,
     },
     Ended {
@@ -239,7 +240,7 @@ pub enum RolloutPhase {
 impl RolloutPhase {
     /// The stable name used in replies and output.
     #[must_use]
-    pub fn word(&self) -> &'static str {
+    pub fn label(&self) -> &'static str {
         match self {
             Self::Queued => "queued",
             Self::Staging => "staging",
@@ -247,14 +248,14 @@ impl RolloutPhase {
             Self::Rolling => "rolling",
             Self::RollingBack { .. } => "rolling back",
             Self::Halted { .. } => "halted",
-            Self::Ended { outcome } => outcome.word(),
+            Self::Ended { outcome } => outcome.label(),
         }
     }
 }
 
 impl fmt::Display for RolloutPhase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(self.word())
+        f.pad(self.label())
     }
 }
 
@@ -281,7 +282,7 @@ pub enum Outcome {
 impl Outcome {
     /// The stable name used in replies and output.
     #[must_use]
-    pub fn word(&self) -> &'static str {
+    pub fn label(&self) -> &'static str {
         match self {
             Self::Completed => "completed",
             Self::FailedInMigration => "failed in migration",
@@ -308,7 +309,7 @@ impl Outcome {
 /// Exit code of a rollout that is halted until an operator decides.
 pub const EXIT_HALTED: u8 = 3;
 
-/// The part of one host in a rollout.
+/// One host's participation in a rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Part {
     /// The host's wave, once assigned.
@@ -335,7 +336,7 @@ pub enum PartState {
 impl PartState {
     /// The stable name used in replies and output.
     #[must_use]
-    pub fn word(self) -> &'static str {
+    pub fn label(self) -> &'static str {
         match self {
             Self::Pending => "pending",
             Self::Changing => "changing",

@@ -1,7 +1,7 @@
 //! Keeps one application from replacing another.
 //!
-//! The owner of a service follows from its releases, so a rollback also undoes a rename.
-//! Releases have names only from fleet level 5 on.
+//! The application that owns a service is derived from the service's releases, so a rollback also undoes a rename.
+//! Releases have application names only from fleet level 5 on.
 
 use super::push::Push;
 use crate::{
@@ -10,15 +10,16 @@ use crate::{
 };
 
 impl Service {
-    /// The application of the queued release, else of the one being deployed, else of the current one or of kept data.
+    /// The application that owns the service: the first name found in the queued, active or last completed release. A
+    /// removed service belongs to the application whose data remains on the hosts.
     pub(in crate::fleet) fn owner(&self) -> Option<&ApplicationName> {
         let open = [self.next(), self.active()].into_iter().flatten();
         let targets = open.filter_map(|rollout| rollout.target.as_ref());
-        let of_data = self.data_owner.as_ref().filter(|_| self.completed.is_empty());
-        targets.chain(self.last_completed()).find_map(Release::application).or(of_data)
+        let data_owner = self.data_owner.as_ref().filter(|_| self.completed.is_empty());
+        targets.chain(self.last_completed()).find_map(Release::application).or(data_owner)
     }
 
-    /// Warns if only one of `release` and the current release has a name, so that they cannot be compared.
+    /// Warns if only one of `release` and the current release names its application, so ownership cannot be checked.
     pub(super) fn name_warning(&self, name: &ServiceName, release: &Release) -> Option<Warning> {
         let current = self.last_completed().or_else(|| self.active()?.target.as_ref())?;
         let service = name.clone();
@@ -31,8 +32,8 @@ impl Service {
 }
 
 impl ServiceContext<'_> {
-    /// Pushes a release from a caller or a channel. Rollbacks and retries skip this check, because they take their
-    /// release from the service's own history.
+    /// Checks that the release's application owns the services, and pushes it. Rollbacks and retries skip the check,
+    /// because their release comes from the service's own history.
     pub(in crate::fleet) fn push_as_owner(&mut self, push: &Push<'_>) -> Result<Reply, Refusal> {
         self.check_owner(push)?;
         self.push(push)
@@ -46,7 +47,7 @@ impl ServiceContext<'_> {
         }
         let view = self.view();
         for name in &names {
-            if let Some(owner) = view.named(name).and_then(|(_, service)| service.owner())
+            if let Some(owner) = view.find_service(name).and_then(|(_, service)| service.owner())
                 && owner != application
                 && Some(owner) != push.options.rename_from.as_ref()
             {

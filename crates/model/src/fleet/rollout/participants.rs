@@ -17,7 +17,9 @@ impl ServiceContext<'_> {
         target: Option<&Release>,
         kind: RolloutKind,
     ) -> BTreeMap<HostId, Part> {
-        let members = self.members().filter(|(_, here)| here.excluded.is_none() && here.parked.is_none());
+        let members = self
+            .members()
+            .filter(|(_, host_service)| host_service.excluded.is_none() && host_service.parked.is_none());
         let is_undo = matches!(kind, RolloutKind::RollbackOf { .. });
         let was_stopped = |cause| self.service.rollouts.get(&cause).is_some_and(|it| it.downtime.stopped);
         let restarts_all = matches!(kind, RolloutKind::RollbackOf { rollout, .. } if was_stopped(rollout));
@@ -25,23 +27,27 @@ impl ServiceContext<'_> {
         let is_undone =
             kind == RolloutKind::Push && target.is_some_and(|it| self.service.is_migration_undone(it));
         let restarts = kind == RolloutKind::Restart || is_undone;
-        let state = |here: &HostService| {
-            let is_on_target = here.change.is_none()
-                && here.current.as_ref() == target
+        let state = |host_service: &HostService| {
+            let is_on_target = host_service.change.is_none()
+                && host_service.current.as_ref() == target
                 && !restarts
-                && !here.needs_repair(is_undo);
-            let serves = target.is_none() || here.availability == Availability::In;
-            match &here.change {
+                && !host_service.needs_repair(is_undo);
+            let serves = target.is_none() || host_service.availability == Availability::In;
+            match &host_service.change {
                 _ if is_on_target && serves => Some(PartState::Changed),
                 Some(change) if is_undo && change.phase == PhaseKind::Stuck => Some(PartState::Failed),
-                None if here.needs_repair(is_undo) => Some(PartState::Pending),
+                None if host_service.needs_repair(is_undo) => Some(PartState::Pending),
                 // A rollback skips hosts that the failed rollout did not change, even if they are unhealthy or new.
-                None if is_undo && (is_on_target || (here.current.is_none() && !restarts_all)) => None,
+                None if is_undo && (is_on_target || (host_service.current.is_none() && !restarts_all)) => {
+                    None
+                }
                 _ => Some(PartState::Pending),
             }
         };
         members
-            .filter_map(|(host, here)| Some((host.clone(), Part { wave: None, state: state(here)? })))
+            .filter_map(|(host, host_service)| {
+                Some((host.clone(), Part { wave: None, state: state(host_service)? }))
+            })
             .collect()
     }
 
@@ -62,11 +68,13 @@ impl ServiceContext<'_> {
     /// Returns a changing host to pending, or drops it if it has since been excluded or drained.
     pub(in crate::fleet) fn requeue_host(&mut self, rollout: RolloutId, host: &HostId) {
         if self.part(rollout, host) == Some(PartState::Changing) {
-            let gone = self.host(host).is_ok_and(|here| here.excluded.is_some() || here.parked.is_some());
-            self.set_part(rollout, host, if gone { PartState::Dropped } else { PartState::Pending });
+            let is_dropped = self
+                .host(host)
+                .is_ok_and(|host_service| host_service.excluded.is_some() || host_service.parked.is_some());
+            self.set_part(rollout, host, if is_dropped { PartState::Dropped } else { PartState::Pending });
             if let Ok(rollout) = self.rollout_mut(rollout) {
-                let present = rollout.waves.checked_sub(1).filter(|_| !rollout.wave_soaked);
-                if let Some(part) = rollout.parts.get_mut(host).filter(|part| part.wave != present) {
+                let current_wave = rollout.waves.checked_sub(1).filter(|_| !rollout.wave_soaked);
+                if let Some(part) = rollout.parts.get_mut(host).filter(|part| part.wave != current_wave) {
                     part.wave = None;
                 }
             }
@@ -75,8 +83,8 @@ impl ServiceContext<'_> {
 
     /// P7: a host that joined late takes part once the canary wave has soaked.
     pub(in crate::fleet) fn adopt(&mut self, id: RolloutId, host: &HostId) -> Result<(), Refusal> {
-        let here = self.host(host)?;
-        if here.excluded.is_some() || here.parked.is_some() || here.change.is_some() {
+        let host_service = self.host(host)?;
+        if host_service.excluded.is_some() || host_service.parked.is_some() || host_service.change.is_some() {
             return Err(Refusal::HostNotFree {
                 host: host.clone(),
                 state: "excluded, drained or changing".into(),
@@ -84,7 +92,7 @@ impl ServiceContext<'_> {
         }
         let rollout = self.rollout_mut(id)?;
         let absent = rollout.parts.get(host).is_none_or(|part| part.state == PartState::Dropped);
-        if !rollout.takes_joiners() || !absent {
+        if !rollout.accepts_joiners() || !absent {
             return Err(Rejection::CannotAdopt.into());
         }
         rollout.parts.insert(host.clone(), Part { wave: None, state: PartState::Pending });
@@ -116,9 +124,10 @@ impl ServiceContext<'_> {
 
     /// Marks the host as changed in any open rollout whose target it already runs.
     pub(in crate::fleet) fn mark_changed_if_on_target(&mut self, host: &HostId) {
-        let Ok(here) = self.host(host) else { return };
-        let (current, serves) = (here.current.clone(), here.availability == Availability::In);
-        let changing = here.change.is_some();
+        let Ok(host_service) = self.host(host) else { return };
+        let current = host_service.current.clone();
+        let serves = host_service.availability == Availability::In;
+        let changing = host_service.change.is_some();
         for id in [self.service.active, self.service.next].into_iter().flatten() {
             let Ok(rollout) = self.rollout(id) else { continue };
             let open = match self.part(id, host) {
@@ -128,7 +137,8 @@ impl ServiceContext<'_> {
                 _ => false,
             };
             let is_on_target = rollout.target == current && (serves || current.is_none());
-            let is_intact = self.host(host).is_ok_and(|here| !here.needs_repair(rollout.is_undo()));
+            let is_intact =
+                self.host(host).is_ok_and(|host_service| !host_service.needs_repair(rollout.is_undo()));
             if open && is_on_target && is_intact && rollout.kind != RolloutKind::Restart {
                 self.set_part(id, host, PartState::Changed);
             }

@@ -3,7 +3,7 @@
 use crate::{
     HostId, RolloutId,
     fleet::{
-        Change, EventKind, Halt, Halting, Operator, PartState, Refusal, Rejection, Reply, Rollout,
+        Change, EventKind, Halt, HaltedPhase, Operator, PartState, Refusal, Rejection, Reply, Rollout,
         RolloutPhase, context::ServiceContext,
     },
 };
@@ -20,8 +20,8 @@ impl ServiceContext<'_> {
     /// The rollout that `resume` applies to: the active one, unless only the queued one is halted.
     fn resumable(&self) -> Result<RolloutId, Refusal> {
         let halted = |rollout: &&Rollout| matches!(rollout.phase, RolloutPhase::Halted { .. });
-        let waits = |rollout: &&Rollout| rollout.paused.is_some() || halted(rollout);
-        let active = self.service.active().filter(waits);
+        let is_suspended = |rollout: &&Rollout| rollout.paused.is_some() || halted(rollout);
+        let active = self.service.active().filter(is_suspended);
         let found = active.or_else(|| self.service.next().filter(halted));
         found.map_or_else(|| self.active_id(), |rollout| Ok(rollout.id))
     }
@@ -29,12 +29,13 @@ impl ServiceContext<'_> {
     /// Resumes each paused or halted rollout of the push, or none of them.
     pub(in crate::fleet) fn resume_all(&mut self, by: &Operator) -> Result<Reply, Refusal> {
         let id = self.resumable()?;
-        let waits = |it: &Rollout| it.paused.is_some() || matches!(it.phase, RolloutPhase::Halted { .. });
-        if !self.view().joint_members(self.rollout(id)?).any(waits) {
+        let is_suspended =
+            |it: &Rollout| it.paused.is_some() || matches!(it.phase, RolloutPhase::Halted { .. });
+        if !self.view().joint_members(self.rollout(id)?).any(is_suspended) {
             return self.resume(id, by);
         }
         let resume = |context: &mut Self| {
-            if waits(context.rollout(id)?) { context.resume(id, by).map(drop) } else { Ok(()) }
+            if is_suspended(context.rollout(id)?) { context.resume(id, by).map(drop) } else { Ok(()) }
         };
         self.atomically(|context| context.for_joint(id, resume)).map(|()| Reply::Done)
     }
@@ -46,25 +47,25 @@ impl ServiceContext<'_> {
             RolloutPhase::Halted { why: Halt::BackupFailed { .. }, .. } => {
                 Some(if rollout.waves == 0 { RolloutPhase::Staging } else { RolloutPhase::Rolling })
             }
-            RolloutPhase::Halted { during: Halting::Migrating, .. } => {
+            RolloutPhase::Halted { during: HaltedPhase::Migrating, .. } => {
                 let release = rollout.target.as_ref().map_or("RELEASE", |target| target.id.as_str());
-                let of = self.name;
+                let service = self.name;
                 return Err(Rejection::MigrationResultUnknown {
                     target: release.into(),
-                    service: of.clone(),
+                    service: service.clone(),
                 }
                 .into());
             }
-            RolloutPhase::Halted { during: Halting::Rolling, .. } => {
+            RolloutPhase::Halted { during: HaltedPhase::Rolling, .. } => {
                 let target = rollout.target.as_ref().map(|target| &target.id);
                 if let Some(target) = target.filter(|_| rollout.is_protected()) {
                     self.check_not_quarantined(target)?;
                 }
                 if let Some(release) = target.filter(|target| self.service.quarantine.contains_key(*target)) {
-                    let of = self.name;
+                    let service = self.name;
                     return Err(Rejection::TargetQuarantined {
                         release: release.clone(),
-                        service: of.clone(),
+                        service: service.clone(),
                     }
                     .into());
                 }
@@ -77,7 +78,7 @@ impl ServiceContext<'_> {
                     RolloutPhase::Rolling
                 })
             }
-            RolloutPhase::Halted { during: Halting::Staging, .. } => Some(RolloutPhase::Staging),
+            RolloutPhase::Halted { during: HaltedPhase::Staging, .. } => Some(RolloutPhase::Staging),
             _ if rollout.paused.is_none() => {
                 return Err(Rejection::NothingToResume.into());
             }
@@ -86,7 +87,7 @@ impl ServiceContext<'_> {
         let is_ours = |change: &Change| change.purpose.rollout() == Some(id);
         if next_phase == Some(RolloutPhase::Staging)
             && let Some((host, _)) =
-                self.members().find(|(_, here)| here.change.as_ref().is_some_and(is_ours))
+                self.members().find(|(_, host_service)| host_service.change.as_ref().is_some_and(is_ours))
         {
             return Err(Refusal::HostNotFree { host: host.clone(), state: "still changing".into() });
         }
@@ -103,7 +104,7 @@ impl ServiceContext<'_> {
         for host in failed.iter().filter(|_| next_phase.is_some()) {
             self.set_part(id, host, PartState::Changing);
             // A host that is still reverting is requeued when it finishes.
-            if !self.host(host).is_ok_and(|here| here.change.as_ref().is_some_and(is_ours)) {
+            if !self.host(host).is_ok_and(|host_service| host_service.change.as_ref().is_some_and(is_ours)) {
                 self.requeue_host(id, host);
             }
         }

@@ -3,8 +3,8 @@
 use crate::{
     RolloutId,
     fleet::{
-        Advance, Halt, Halting, HostService, LEVEL_4, PartState, Rollout, RolloutPhase, Service, Task, View,
-        context::ServiceContext,
+        Advance, Halt, HaltedPhase, HostService, LEVEL_4, PartState, Rollout, RolloutPhase, Service, Task,
+        View, context::ServiceContext,
     },
 };
 
@@ -53,13 +53,13 @@ impl View<'_> {
         let is_migrating = |service: &Service| {
             service.migration_lock.as_ref().is_some_and(|lock| lock.task == Task::Migrate)
         };
-        let partners = service.database.partners.iter().filter_map(|name| Some(self.named(name)?.1));
+        let partners = service.database.partners.iter().filter_map(|name| Some(self.find_service(name)?.1));
         let next = next_advance(rollout);
         Progress {
             next,
             is_preparing: match rollout.phase {
                 RolloutPhase::Staging | RolloutPhase::Migrating => !rollout.gating.started,
-                RolloutPhase::Rolling => LEVEL_4 <= self.level && next == Advance::Start,
+                RolloutPhase::Rolling => self.level >= LEVEL_4 && next == Advance::Start,
                 _ => false,
             },
             impact: self.impact(service, rollout),
@@ -76,7 +76,7 @@ impl View<'_> {
                 && rollout.target.as_ref().is_some_and(|to| self.skipped_contract(to).is_some()));
         match rollout.phase {
             _ if service.migration_lock.is_some() => MigrationStage::Locked,
-            RolloutPhase::Halted { during: Halting::Migrating, why: Halt::MigrationUnknown { .. } } => {
+            RolloutPhase::Halted { during: HaltedPhase::Migrating, why: Halt::MigrationUnknown { .. } } => {
                 MigrationStage::Unknown
             }
             RolloutPhase::Migrating if awaits_contract => MigrationStage::AwaitsContract,
@@ -86,14 +86,16 @@ impl View<'_> {
     }
 
     fn impact(&self, service: &Service, rollout: &Rollout) -> Impact {
-        let has_release = |here: &HostService| {
-            here.current.is_some()
-                || here.change.as_ref().is_some_and(|change| change.purpose.rollout().is_some())
+        let has_release = |host_service: &HostService| {
+            host_service.current.is_some()
+                || host_service.change.as_ref().is_some_and(|change| change.purpose.rollout().is_some())
         };
         let is_first_release = rollout.before.is_none() && !service.mixed;
-        if 0 < rollout.waves || rollout.downtime.stopped {
+        if rollout.waves > 0 || rollout.downtime.stopped {
             Impact::HostsChanged
-        } else if is_first_release && self.members(&rollout.service).any(|(_, here)| has_release(here)) {
+        } else if is_first_release
+            && self.members(&rollout.service).any(|(_, host_service)| has_release(host_service))
+        {
             Impact::Leftovers
         } else {
             Impact::None

@@ -27,7 +27,7 @@ pub struct Provenance {
 }
 
 impl Provenance {
-    /// Follows the revision of a checkout with uncommitted changes, as in `git describe --dirty`.
+    /// The suffix of a revision whose checkout had uncommitted changes, as in `git describe --dirty`.
     pub const DIRTY: &str = "-dirty";
 
     /// Abbreviates a full hash, and spells out [`Self::DIRTY`].
@@ -64,7 +64,7 @@ impl Service {
     /// The git revision that a release was built from, if a push has stated it.
     #[must_use]
     pub fn git_rev(&self, release: &ReleaseId) -> Option<&str> {
-        // Only the history has the pushes from before fleet level 5.
+        // Pushes from before fleet level 5 are not in `git_revs`, so fall back to the rollout history.
         let in_history = || {
             self.rollouts
                 .values()
@@ -77,14 +77,15 @@ impl Service {
 }
 
 impl ServiceContext<'_> {
-    /// Also applies to a push that deploys nothing, as after the user has committed the changes that are live.
+    /// Records a release's git revision, even if the push deploys nothing. That happens when a user commits changes
+    /// that are already deployed, and pushes again.
     pub(super) fn record_git_rev(&mut self, release: &ReleaseId, git_rev: &str) {
         if self.level < LEVEL_5 || git_rev.is_empty() {
             return;
         }
         let is_dirty = |git_rev: &str| git_rev.ends_with(Provenance::DIRTY);
         let known = self.service.git_revs.get(release);
-        // The files are the same, so a clean commit still describes them exactly.
+        // Never replace a clean revision with a dirty one. The release's files are the same, so the clean one is exact.
         if known.is_some_and(|known| known == git_rev || (is_dirty(git_rev) && !is_dirty(known))) {
             return;
         }

@@ -49,7 +49,7 @@ impl ServiceContext<'_> {
             }
             // Services that are pushed with the same migration must share a database.
             for name in
-                push.options.also.iter().filter(|_| push.release.migrates || 0 < push.release.generation())
+                push.options.also.iter().filter(|_| push.release.migrates || push.release.generation() > 0)
             {
                 context.share_with(name)?;
             }
@@ -64,7 +64,8 @@ impl ServiceContext<'_> {
         })
     }
 
-    /// Whether an older client has sent a rollback as this push. Its reason alone proves nothing.
+    /// Whether this push is really a rollback from an older client. Any caller can write the reason that marks such a
+    /// push, so the release must also be a valid rollback target.
     pub(super) fn is_legacy_rollback(
         &self,
         Push { release, options, by, .. }: &Push<'_>,
@@ -72,10 +73,10 @@ impl ServiceContext<'_> {
     ) -> bool {
         let view = self.view();
         let is_behind = |name| {
-            view.named(name)
+            view.find_service(name)
                 .is_some_and(|(_, service)| service.is_behind(release) && !service.will_migrate(release))
         };
-        LEVEL_4 <= self.level
+        self.level >= LEVEL_4
             && by.marks_legacy_rollback(release)
             && !options.downtime
             && names.iter().all(is_behind)
@@ -106,7 +107,7 @@ impl ServiceContext<'_> {
             self.set_policy(policy, by)?;
         }
         let needs_one_migration =
-            0 < release.generation() || (release.migrates && (options.downtime || !options.also.is_empty()));
+            release.generation() > 0 || (release.migrates && (options.downtime || !options.also.is_empty()));
         if needs_one_migration
             && [self.service.policy.migrate, self.service.migrates_per(release)].contains(&MigratePer::Host)
         {
@@ -121,14 +122,14 @@ impl ServiceContext<'_> {
         push: &Push<'_>,
         names: &[ServiceName],
     ) -> Result<Option<RolloutId>, Refusal> {
-        let mut found = Vec::new();
+        let mut existing = Vec::new();
         for name in names {
-            let moving = |context: &mut Self| {
+            let find_existing = |context: &mut Self| {
                 context.check_floor(push.release).map(|()| context.existing_rollout_to(push.release))
             };
-            found.push(self.switch_to(name, moving)??);
+            existing.push(self.switch_to(name, find_existing)??);
         }
-        let Some(id) = found[0].filter(|_| found.iter().all(|other| *other == found[0])) else {
+        let Some(id) = existing[0].filter(|_| existing.iter().all(|other| *other == existing[0])) else {
             return Ok(None);
         };
         let target = self.service.rollouts.get(&id).and_then(|it| it.target.as_ref());
@@ -149,11 +150,13 @@ impl ServiceContext<'_> {
     }
 
     fn accept(&mut self, push: &Push<'_>, names: &[ServiceName]) -> Result<RolloutId, Refusal> {
-        let (view, release, forced) = (self.view(), push.release, push.options.downtime);
+        let view = self.view();
+        let release = push.release;
+        let forced = push.options.downtime;
         let will_migrate =
             self.service.will_migrate(release) && self.service.migrates_per(release) == MigratePer::Fleet;
         // A partner's policy counts too, or the first of two separate pushes would migrate while that partner serves.
-        let by_policy = view.sharing().any(|(_, it)| it.policy.downtime && !it.is_removed);
+        let by_policy = view.database_services().any(|(_, it)| it.policy.downtime && !it.is_removed);
         let downtime =
             Downtime { requested: forced || (by_policy && will_migrate), forced, ..Downtime::default() };
         self.check_no_contract_skipped(release)?;
@@ -170,7 +173,7 @@ impl ServiceContext<'_> {
         let displaced = self.keep_pushes_whole(names, &displaced);
         let begin = |context: &mut Self, displaced| {
             let mut stored = release.clone();
-            // Older voters drop the digest.
+            // Voters below fleet level 4 do not know the digest, so clear it to keep all replicas equal.
             if let Some(schema) = stored.schema.as_mut().filter(|_| context.level < LEVEL_4) {
                 schema.contract_digest = ContractDigest::default();
             }
@@ -192,7 +195,7 @@ impl ServiceContext<'_> {
         Ok(id)
     }
 
-    /// Displaces no rollout of a joint push that stays active in another of the services.
+    /// Filters `displaced`, so that an active joint push is replaced either in all of the services `names` or in none.
     fn keep_pushes_whole(
         &self,
         names: &[ServiceName],
@@ -200,18 +203,19 @@ impl ServiceContext<'_> {
     ) -> Vec<Option<RolloutId>> {
         let view = self.view();
         let staying = names.iter().zip(displaced).filter(|(_, displaced)| displaced.is_none());
-        let staying: Vec<RolloutId> = staying.filter_map(|(name, _)| view.named(name)?.1.active).collect();
+        let staying: Vec<RolloutId> =
+            staying.filter_map(|(name, _)| view.find_service(name)?.1.active).collect();
         displaced.iter().map(|id| id.filter(|id| !staying.contains(id))).collect()
     }
 
     /// The active rollout, if a new push replaces it without staging first.
     fn displaced_by(&self, claim: Claim, release: &Release) -> Result<Option<RolloutId>, Refusal> {
         let Some(active) = self.service.active() else { return Ok(None) };
-        // The queue has one place, and a push must not take it from a rollback.
+        // The queue holds only one rollout, and a push must not evict a rollback from it.
         if let Some(rollback) = self.service.next().filter(|next| next.is_protected()) {
             return Err(Rejection::RollingBack { rollout: rollback.id }.into());
         }
-        // A joint push replaces a stalled rollback before it has passed any gate, so it must at least be a fix.
+        // A joint push can replace a stalled rollback without passing any gate, so refuse a rolled-back release.
         if claim == Claim::JointPush
             && active.is_protected()
             && self.service.retreats.contains_key(&release.id)
@@ -220,7 +224,7 @@ impl ServiceContext<'_> {
         }
         match self.view().admit(active, claim) {
             Admission::Now => Ok(Some(active.id)),
-            // A single push may be waiting for its partners to get the same release.
+            // Replace an unstarted push of the same release to one service: it may be waiting for this joint push.
             Admission::Queue
                 if claim == Claim::JointPush && self.view().is_unstarted_push_of(active, release) =>
             {

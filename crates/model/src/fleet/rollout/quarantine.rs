@@ -44,9 +44,9 @@ impl ServiceContext<'_> {
             None,
             EventKind::Quarantined { release: release.clone(), reason: reason.to_owned() },
         );
-        let waits =
+        let queued =
             self.service.next().filter(|next| next.target.as_ref().is_some_and(|it| it.id == *release));
-        if let Some(next) = waits.map(|next| next.id) {
+        if let Some(next) = queued.map(|next| next.id) {
             self.finish(next, &Outcome::Failed);
         }
     }
@@ -65,37 +65,37 @@ impl ServiceContext<'_> {
         if self.service.quarantine.remove(release).is_none() {
             return Err(Rejection::NotQuarantined { release: release.clone() }.into());
         }
-        if let Some(known) = self.service.migrations.get_mut(release).map(Arc::make_mut) {
-            let states = std::iter::once(&mut known.fleet).chain(known.hosts.values_mut());
+        if let Some(migrations) = self.service.migrations.get_mut(release).map(Arc::make_mut) {
+            let states = std::iter::once(&mut migrations.fleet).chain(migrations.hosts.values_mut());
             for state in states.filter(|state| matches!(state, MigrationState::Failed { .. })) {
                 *state = MigrationState::Never;
             }
         }
         let hosts: Vec<HostId> = self.members().map(|(host, _)| host.clone()).collect();
         for host in hosts {
-            let here = self.host_mut(&host)?;
-            here.failed.take_if(|(failed, _)| failed == release);
+            let host_service = self.host_mut(&host)?;
+            host_service.failed.take_if(|(failed, _)| failed == release);
         }
         self.emit(None, None, EventKind::QuarantineReleased { release: release.clone(), by: by.clone() });
         Ok(Reply::Done)
     }
 
-    /// Lifts the quarantine of a rollback's target, because the release that it was to replace fails on the same host. The cause
-    /// is then likely outside both, such as a database that is down.
-    pub(in crate::fleet) fn acquit_rollback_target(
+    /// Lifts the quarantine of a failed rollback's target, if the release that the host reverted to fails there too.
+    /// The cause is then probably in neither release, but in something like a database that is down.
+    pub(in crate::fleet) fn unquarantine_rollback_target(
         &mut self,
         id: RolloutId,
         host: &HostId,
     ) -> Result<(), Refusal> {
-        let here = self.host(host)?;
-        let Some(Change { to: Some(to), from: Some(from), .. }) = &here.change else { return Ok(()) };
+        let host_service = self.host(host)?;
+        let Some(Change { to: Some(to), from: Some(from), .. }) = &host_service.change else { return Ok(()) };
         let service = &*self.service;
         let is_rollback = service.rollouts.get(&id).is_some_and(|it| it.kind == RolloutKind::Rollback);
-        let both_failed = here.failed.as_ref().is_some_and(|(failed, _)| *failed == to.id)
+        let both_failed = host_service.failed.as_ref().is_some_and(|(failed, _)| *failed == to.id)
             && !service.quarantine.contains_key(&from.id)
             && service.fits(from);
         let is_blamed = service.quarantine.get(&to.id).is_some_and(|it| it.rollout == Some(id));
-        if LEVEL_5 <= self.level && is_rollback && both_failed && is_blamed {
+        if self.level >= LEVEL_5 && is_rollback && both_failed && is_blamed {
             let by = Operator { reason: format!("{} fails on {host} too", from.id), ..Operator::default() };
             self.lift_quarantine(&to.id.clone(), &by)?;
         }
@@ -120,7 +120,11 @@ impl ServiceContext<'_> {
                 Rejection::ReleaseInUse { release: release.clone(), service: self.name.clone() }.into()
             );
         }
-        self.emit(None, None, EventKind::Asked { what: format!("quarantine {release}"), by: by.clone() });
+        self.emit(
+            None,
+            None,
+            EventKind::OperatorAction { action: format!("quarantine {release}"), by: by.clone() },
+        );
         self.quarantine(release, None, &reason(by));
         self.prune_staged();
         Ok(Reply::Done)
@@ -134,20 +138,23 @@ impl ServiceContext<'_> {
             .and(self.service.default_rollout())
             .and_then(|id| self.service.rollouts.get(&id))
             .cloned();
-        let is_returning = self.service.active().is_none_or(|active| active.kind == RolloutKind::Rollback);
+        let leaves_completed =
+            self.service.active().is_none_or(|active| active.kind == RolloutKind::Rollback);
         // A gated push can wait for days without reaching a host, so the caller may mean the serving release instead.
         let is_waiting = in_progress.as_ref().is_some_and(|rollout| {
             let view = self.view();
-            view.whole_push(rollout).any(|member| view.is_gated(member))
-                && view.whole_push(rollout).all(|member| view.progress(member).impact != Impact::HostsChanged)
-                && self.members().all(|(_, here)| here.current != rollout.target)
+            view.push_members(rollout).any(|member| view.is_gated(member))
+                && view
+                    .push_members(rollout)
+                    .all(|member| view.progress(member).impact != Impact::HostsChanged)
+                && self.members().all(|(_, host_service)| host_service.current != rollout.target)
         });
         let is_exempt = in_progress.as_ref().is_some_and(|rollout| self.service.is_exempt(rollout));
         let reply = self.request_rollback(by)?;
         if let Some(queued) = self.service.next().filter(|next| next.is_protected()) {
             return Err(Rejection::RollingBack { rollout: queued.id }.into());
         }
-        if let Some(rollout) = in_progress.filter(|_| !is_returning) {
+        if let Some(rollout) = in_progress.filter(|_| !leaves_completed) {
             let Some(target) =
                 rollout.target.as_ref().filter(|target| !self.is_last_completed(&target.id) && !is_exempt)
             else {
@@ -159,7 +166,7 @@ impl ServiceContext<'_> {
             self.quarantine(&target.id, Some(rollout.id), &reason(by));
         } else if let Some(id) = self.service.active {
             let target = self.rollout(id)?.target.as_ref();
-            if LEVEL_4 <= self.level && target.is_some_and(|target| self.is_last_completed(&target.id)) {
+            if self.level >= LEVEL_4 && target.is_some_and(|target| self.is_last_completed(&target.id)) {
                 return Err(Rejection::AmbiguousQuarantine(Ambiguity::NothingLeft).into());
             }
             self.rollout_mut(id)?.quarantines = Some(reason(by));
@@ -172,17 +179,20 @@ impl ServiceContext<'_> {
     /// that release.
     pub(super) fn quarantine_predecessor(&mut self, id: RolloutId) {
         let Some(rollout) = self.service.rollouts.get(&id) else { return };
-        let (own, Some(before)) = (rollout.quarantines.clone(), rollout.before.clone()) else { return };
-        // The queued rollout's request means the same release, which will no longer be its predecessor.
-        let next = self.service.next.filter(|_| LEVEL_4 <= self.level && !self.is_last_completed(&before.id));
+        let (own_reason, Some(before)) = (rollout.quarantines.clone(), rollout.before.clone()) else {
+            return;
+        };
+        // Apply the queued rollout's pending quarantine now too. It refers to the same release, but that rollout's
+        // `before` is about to change.
+        let next = self.service.next.filter(|_| self.level >= LEVEL_4 && !self.is_last_completed(&before.id));
         let queued = next.and_then(|next| self.rollout_mut(next).ok()?.quarantines.take());
-        if let Some(reason) = own.or(queued) {
+        if let Some(reason) = own_reason.or(queued) {
             self.quarantine(&before.id, Some(id), &reason);
         }
     }
 
-    /// Quarantines the release that a rollback leaves. For the last completed release, that waits for the rollback's end.
-    pub(in crate::fleet) fn quarantine_when_left(
+    /// Quarantines the rolled-back release. The last completed release is quarantined only when the rollback completes.
+    pub(in crate::fleet) fn quarantine_rolled_back(
         &mut self,
         release: &ReleaseId,
         rollback: &Reply,
@@ -203,12 +213,14 @@ impl ServiceContext<'_> {
 
     pub(super) fn inherit_quarantine(&mut self, old: RolloutId, new: RolloutId) {
         let pending = self.rollout(old).ok().and_then(|old| old.quarantines.clone());
-        let is_return = self
+        let targets_current = self
             .rollout(new)
             .ok()
             .and_then(|new| new.target.as_ref())
             .is_some_and(|to| self.is_last_completed(&to.id));
-        if let Some(new) = self.rollout_mut(new).ok().filter(|new| new.quarantines.is_none() && !is_return) {
+        if let Some(new) =
+            self.rollout_mut(new).ok().filter(|new| new.quarantines.is_none() && !targets_current)
+        {
             new.quarantines = pending;
         }
     }
@@ -218,7 +230,7 @@ impl ServiceContext<'_> {
         let mut open = [self.service.active(), self.service.next()].into_iter().flatten();
         let pending = open
             .find_map(|rollout| rollout.quarantines.as_ref())
-            .filter(|_| LEVEL_4 <= self.level && self.is_last_completed(release));
+            .filter(|_| self.level >= LEVEL_4 && self.is_last_completed(release));
         match self.service.quarantine.get(release).map(|quarantine| &quarantine.reason).or(pending) {
             Some(reason) => Err(Refusal::Quarantined { release: release.clone(), reason: reason.clone() }),
             None => Ok(()),

@@ -19,13 +19,13 @@ impl ServiceContext<'_> {
             return Some(next.id);
         }
         let Some(active) = self.service.active() else {
-            let all_on_target = self.members().all(|(_, here)| {
-                let has_failed = LEVEL_4 <= self.level
-                    && here.change.as_ref().is_some_and(|change| {
+            let all_on_target = self.members().all(|(_, host_service)| {
+                let has_failed = self.level >= LEVEL_4
+                    && host_service.change.as_ref().is_some_and(|change| {
                         matches!(change.phase, PhaseKind::Reverting | PhaseKind::Stuck)
                     });
-                (same(here.current.as_ref()) && !here.needs_repair(false) && !has_failed)
-                    || here.excluded.is_some()
+                (same(host_service.current.as_ref()) && !host_service.needs_repair(false) && !has_failed)
+                    || host_service.excluded.is_some()
             });
             let mut completed = self.service.rollouts.values().rev();
             let last = completed.find(|rollout| rollout.outcome() == Some(&Outcome::Completed))?;
@@ -52,7 +52,7 @@ impl ServiceContext<'_> {
         if self.service.active.is_none() {
             self.service.active = Some(id);
         } else if let Some(older) = self.service.next.replace(id) {
-            if LEVEL_4 <= self.level {
+            if self.level >= LEVEL_4 {
                 self.inherit_quarantine(older, id);
             }
             self.finish(older, &Outcome::Superseded { by: id });
@@ -70,7 +70,7 @@ impl ServiceContext<'_> {
             rollout.phase = RolloutPhase::Staging;
             // Restart the staging timeout. Time spent before the rollout was queued does not count.
             rollout.elapsed.clear();
-            self.emit(Some(next), None, EventKind::RolloutMoved { phase: RolloutPhase::Staging });
+            self.emit(Some(next), None, EventKind::RolloutPhaseChanged { phase: RolloutPhase::Staging });
         }
     }
 
@@ -81,8 +81,9 @@ impl ServiceContext<'_> {
         self.update_secrets(id);
         let before = self.service.last_completed().cloned();
         let Ok(rollout) = self.rollout(id) else { return };
-        let (target, kind, queued) =
-            (rollout.target.clone(), rollout.kind, rollout.phase == RolloutPhase::Queued);
+        let target = rollout.target.clone();
+        let kind = rollout.kind;
+        let queued = rollout.phase == RolloutPhase::Queued;
         let parts = self.initial_parts(target.as_ref(), kind);
         if let Ok(rollout) = self.rollout_mut(id) {
             rollout.before = before;
@@ -101,7 +102,7 @@ impl ServiceContext<'_> {
     pub(in crate::fleet) fn supersede(&mut self, old: RolloutId, new: RolloutId) {
         self.inherit_downtime(old, new);
         self.inherit_secrets(old, new);
-        if LEVEL_4 <= self.level {
+        if self.level >= LEVEL_4 {
             self.inherit_alarms(old, new);
             self.inherit_quarantine(old, new);
             if self.rollout(new).is_ok_and(|new| new.is_protected()) {
@@ -117,7 +118,7 @@ impl ServiceContext<'_> {
         let active = self.service.active.ok_or(Refusal::NoRollout)?;
         let current = self.rollout(active)?;
         if self.service.next != Some(id) {
-            return Err(Refusal::Busy { rollout: active, phase: current.phase.word().into() });
+            return Err(Refusal::Busy { rollout: active, phase: current.phase.label().into() });
         }
         self.check_claim(current, Claim::Staged)?;
         self.view().check_joint_takeover(self.rollout(id)?)?;
@@ -134,11 +135,11 @@ impl ServiceContext<'_> {
         self.update_secrets(id);
         self.reset_setbacks();
         let rollout = self.rollout(id)?;
-        let mut now = self.initial_parts(rollout.target.as_ref(), rollout.kind);
-        let drops_absent = LEVEL_3 <= self.level;
+        let mut fresh_parts = self.initial_parts(rollout.target.as_ref(), rollout.kind);
+        let drops_absent = self.level >= LEVEL_3;
         for (host, part) in &mut self.rollout_mut(id)?.parts {
-            if let Some(now) = now.remove(host).filter(|_| part.state != PartState::Dropped) {
-                *part = now;
+            if let Some(fresh) = fresh_parts.remove(host).filter(|_| part.state != PartState::Dropped) {
+                *part = fresh;
             } else if drops_absent {
                 // An excluded or drained host may no longer run the release that it had at the push.
                 part.state = PartState::Dropped;
@@ -149,12 +150,12 @@ impl ServiceContext<'_> {
 }
 
 impl Fleet {
-    /// Lets a queued rollback supersede the active rollout, and a fix stage behind a stalled rollback. Runs after each
-    /// command, because many kinds of command can make them eligible.
+    /// Lets a queued rollback supersede the active rollout, and lets a queued push start staging if the active rollback
+    /// has stalled. Runs after each command, because many kinds of command can make them eligible.
     pub(in crate::fleet) fn review_queues(&mut self, writer: &mut EventWriter) {
         let blocked = self.services.iter().filter_map(|(name, service)| {
-            let (active, rollback) =
-                (service.active()?, service.next().filter(|next| service.is_exempt(next))?);
+            let active = service.active()?;
+            let rollback = service.next().filter(|next| service.is_exempt(next))?;
             let claim = if rollback.is_protected() { Claim::Revert } else { Claim::QueuedRollback };
             let admission = self.view(name, service).admit(active, claim);
             (admission == Admission::Now).then(|| (name.clone(), active.id, rollback.id))
@@ -165,7 +166,7 @@ impl Fleet {
             }
         }
         let queued =
-            self.services.iter().filter(|(_, service)| LEVEL_4 <= self.level && service.next.is_some());
+            self.services.iter().filter(|(_, service)| self.level >= LEVEL_4 && service.next.is_some());
         for name in queued.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
             if let Ok(mut context) = self.context(&name, writer) {
                 context.start_staging_next();

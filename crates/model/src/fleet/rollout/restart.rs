@@ -9,7 +9,7 @@ use crate::{
 
 impl View<'_> {
     pub(in crate::fleet) fn is_stuck_restart(&self, active: &Rollout) -> bool {
-        LEVEL_4 <= self.level
+        self.level >= LEVEL_4
             && active.kind == RolloutKind::Restart
             && active.paused.is_none()
             && self.service.next.is_none()
@@ -22,7 +22,7 @@ impl View<'_> {
         let is_good = |it: &crate::Release| {
             service.allows(it) && !service.is_migration_undone(it) && !service.is_rejected(&it.id)
         };
-        LEVEL_4 <= self.level
+        self.level >= LEVEL_4
             && !self.name.is_system()
             && !service.mixed
             && service.stopped.is_none()
@@ -37,7 +37,7 @@ impl ServiceContext<'_> {
             let text = "hosts run different releases, and a restart would change some: push the release that all should run";
             return Err(Refusal::NotNow(text.into()));
         }
-        // A restart would wait forever for its own stuck host, so another one replaces it.
+        // An active restart would wait forever for its own stuck host, so a new restart may replace it.
         let stalled = self
             .service
             .active()

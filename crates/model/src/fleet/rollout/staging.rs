@@ -14,9 +14,9 @@ const STAGING_ERRORS_KEPT: usize = 16;
 
 impl ServiceContext<'_> {
     pub(in crate::fleet) fn on_staged(&mut self, host: &HostId, release: &ReleaseId) -> Result<(), Refusal> {
-        let here = self.host_mut(host)?;
-        here.stage_trouble.remove(release);
-        if here.staged.insert(release.clone()) {
+        let host_service = self.host_mut(host)?;
+        host_service.staging_errors.remove(release);
+        if host_service.staged.insert(release.clone()) {
             let rollout = self.rollout_with(release);
             self.emit(rollout, Some(host), EventKind::Staged { release: release.clone() });
         }
@@ -29,12 +29,12 @@ impl ServiceContext<'_> {
         release: &ReleaseId,
         reason: &str,
     ) -> Result<(), Refusal> {
-        let here = self.host_mut(host)?;
-        let was_staged = here.staged.remove(release);
-        let before = here.stage_trouble.insert(release.clone(), reason.to_owned());
+        let host_service = self.host_mut(host)?;
+        let was_staged = host_service.staged.remove(release);
+        let before = host_service.staging_errors.insert(release.clone(), reason.to_owned());
         // Errors of obsolete releases would otherwise accumulate.
-        while STAGING_ERRORS_KEPT < here.stage_trouble.len() {
-            here.stage_trouble.pop_first();
+        while host_service.staging_errors.len() > STAGING_ERRORS_KEPT {
+            host_service.staging_errors.pop_first();
         }
         if was_staged || before.as_deref() != Some(reason) {
             let rollout = self.rollout_with(release);
@@ -55,15 +55,16 @@ impl ServiceContext<'_> {
             if part.state == PartState::Dropped {
                 continue;
             }
-            let here = self.host(host)?;
+            let host_service = self.host(host)?;
             if dropped.contains(host) {
-                if here.availability != Availability::Unknown {
+                if host_service.availability != Availability::Unknown {
                     return Err(Refusal::HostNotFree { host: host.clone(), state: "not silent".into() });
                 }
                 continue;
             }
             has_hosts = true;
-            if let Some(target) = target.as_ref().filter(|target| !self.service.is_staged(host, here, target))
+            if let Some(target) =
+                target.as_ref().filter(|target| !self.service.is_staged(host, host_service, target))
             {
                 return Err(Refusal::NotStaged { host: host.clone(), release: target.id.clone() });
             }
@@ -98,18 +99,19 @@ impl ServiceContext<'_> {
     /// P9: clears the staged flag of releases that hosts need not keep, as those can be garbage-collected at any time.
     pub(in crate::fleet) fn prune_staged(&mut self) {
         let wanted: Vec<ReleaseId> =
-            self.service.wanted().into_iter().map(|release| release.id.clone()).collect();
+            self.service.wanted_releases().into_iter().map(|release| release.id.clone()).collect();
         for record in self.hosts.values_mut() {
-            let Some(here) = record.services.get(self.name) else { continue };
-            let changing = here.change.iter().flat_map(|change| [&change.to, &change.from]).flatten();
-            let own: Vec<&ReleaseId> = changing.chain(&here.current).map(|release| &release.id).collect();
-            let kept = |release: &&ReleaseId| wanted.contains(release) || own.contains(release);
-            if here.staged.iter().all(|release| kept(&release)) {
+            let Some(host_service) = record.services.get(self.name) else { continue };
+            let changing = host_service.change.iter().flat_map(|change| [&change.to, &change.from]).flatten();
+            let in_use: Vec<&ReleaseId> =
+                changing.chain(&host_service.current).map(|release| &release.id).collect();
+            let is_needed = |release: &&ReleaseId| wanted.contains(release) || in_use.contains(release);
+            if host_service.staged.iter().all(|release| is_needed(&release)) {
                 continue;
             }
-            let staged = here.staged.iter().filter(kept).cloned().collect();
-            if let Some(here) = Arc::make_mut(record).services.get_mut(self.name) {
-                here.staged = staged;
+            let staged = host_service.staged.iter().filter(is_needed).cloned().collect();
+            if let Some(host_service) = Arc::make_mut(record).services.get_mut(self.name) {
+                host_service.staged = staged;
             }
         }
     }

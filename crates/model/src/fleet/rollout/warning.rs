@@ -116,7 +116,7 @@ impl Service {
 }
 
 impl View<'_> {
-    fn rolled_back(&self, release: &Release) -> Option<Warning> {
+    fn rolled_back_warning(&self, release: &Release) -> Option<Warning> {
         let rollback = self.service.retreats.get(&release.id)?.rollout;
         let by = self.service.rollouts.get(&rollback).map(|rollback| rollback.by.clone()).unwrap_or_default();
         Some(Warning::RolledBack {
@@ -128,12 +128,13 @@ impl View<'_> {
         })
     }
 
-    /// Finds services that run the same code, and so probably use the same database. `schema_of` settles that question.
-    fn not_joint(&self, release: &Release, pushed: &[ServiceName]) -> Option<Warning> {
+    /// Warns of services outside the push that run the same code, and so probably use the same database. There is no
+    /// warning if either policy sets `schema_of`, which states whether they share one.
+    fn not_joint_warning(&self, release: &Release, pushed: &[ServiceName]) -> Option<Warning> {
         let own = self.service;
         let is_partner = |name| own.database.partners.contains(name);
-        let twins = self.all.iter().filter(|(name, other)| {
-            let has_release = other.wanted().iter().any(|wanted| wanted.id == release.id);
+        let same_code = self.all.iter().filter(|(name, other)| {
+            let has_release = other.wanted_releases().iter().any(|wanted| wanted.id == release.id);
             let runs_same = own
                 .last_completed()
                 .zip(other.last_completed())
@@ -145,16 +146,16 @@ impl View<'_> {
                 && self.members(name).next().is_some()
                 && if has_release { !is_partner(*name) } else { runs_same }
         });
-        let twins: Vec<&ServiceName> = twins.map(|(name, _)| *name).collect();
-        let other = *twins.first()?;
+        let same_code: Vec<&ServiceName> = same_code.map(|(name, _)| *name).collect();
+        let other = *same_code.first()?;
         Some(Warning::NotJoint {
             other: other.clone(),
             is_partner: is_partner(other),
-            services: pushed.iter().chain(twins).cloned().collect(),
+            services: pushed.iter().chain(same_code).cloned().collect(),
         })
     }
 
-    fn short_soak(&self, release: &Release) -> Option<Warning> {
+    fn short_soak_warning(&self, release: &Release) -> Option<Warning> {
         let policy = &self.service.policy;
         let soak = policy.soak.max(release.soak(self.name));
         let defines_check = release.service(self.name).is_some_and(|service| {
@@ -166,13 +167,13 @@ impl View<'_> {
             && !defines_check
             && soak < SHORT_SOAK
             && policy.alarms.is_empty()
-            && !self.members(self.name).any(|(_, here)| is_checked(&here.declaration));
+            && !self.members(self.name).any(|(_, host_service)| is_checked(&host_service.declaration));
         is_short.then(|| Warning::ShortSoak { service: self.name.clone(), soak })
     }
 }
 
 impl ServiceContext<'_> {
-    /// Ends the warnings of a missing backup host, once a push has migrated despite one.
+    /// Stops warning about the missing backup host, once a push has migrated despite that warning.
     pub(in crate::fleet) fn accept_missing_backup(&mut self, release: &ReleaseId) {
         let is_warned = self
             .rollout_to(release)
@@ -187,23 +188,27 @@ impl ServiceContext<'_> {
         if self.level < LEVEL_4 {
             return Vec::new();
         }
-        let (view, service) = (self.view(), &*self.service);
+        let view = self.view();
+        let service = &*self.service;
         let migrates = pushed.first() == Some(self.name) && service.will_migrate(release);
         let lacks_backup =
             migrates && service.database.history.expects_backups && view.backup_service().is_none();
         let warnings = [
             service.name_warning(self.name, release),
-            view.rolled_back(release),
+            view.rolled_back_warning(release),
             (migrates && service.is_ahead(release))
                 .then(|| Warning::MigratesAgain { release: release.id.clone() }),
             lacks_backup.then(|| Warning::NoBackup { service: self.name.clone() }),
-            view.not_joint(release, pushed)
+            view.not_joint_warning(release, pushed)
                 .filter(|_| migrates && service.migrates_per(release) == MigratePer::Fleet),
             service.contract_warning(self.name, release, true),
-            view.short_soak(release),
+            view.short_soak_warning(release),
             service
                 .stops_first
-                .filter(|_| service.policy.beside && self.members().any(|(_, here)| view.may_fall_back(here)))
+                .filter(|_| {
+                    service.policy.beside
+                        && self.members().any(|(_, host_service)| view.may_fall_back(host_service))
+                })
                 .map(|rollout| Warning::StopsFirst { service: self.name.clone(), rollout }),
             (!service.secrets.staged.is_empty() && service.is_unapproved(release)).then(|| {
                 Warning::StagedSecrets {
@@ -211,7 +216,7 @@ impl ServiceContext<'_> {
                     names: secrets::list(service.secrets.staged.keys()),
                 }
             }),
-            service.active().filter(|it| LEVEL_5 <= self.level && it.changes_secrets()).map(|change| {
+            service.active().filter(|it| self.level >= LEVEL_5 && it.changes_secrets()).map(|change| {
                 let edits = service.secrets.edits_of(change.target.as_ref().and_then(|it| it.secrets));
                 let names = secrets::list(edits.keys());
                 Warning::PendingSecrets { service: self.name.clone(), rollout: change.id, names }
@@ -221,15 +226,15 @@ impl ServiceContext<'_> {
             .services()
             .filter(|it| pushed.first() == Some(self.name) && view.members(&it.name).next().is_none())
             .map(|it| Warning::NoHosts { service: it.name.clone() });
-        let is_left = |name: &ServiceName| {
+        let is_orphaned = |name: &ServiceName| {
             release.definition.is_some()
                 && release.service(name).is_none()
                 && !pushed.contains(name)
-                && view.named(name).is_some_and(|(_, other)| other.stopped.is_none())
-                && view.members(name).any(|(_, here)| here.current.is_some())
+                && view.find_service(name).is_some_and(|(_, other)| other.stopped.is_none())
+                && view.members(name).any(|(_, host_service)| host_service.current.is_some())
         };
         let earlier = service.last_completed().filter(|_| pushed.first() == Some(self.name));
-        let undefined = earlier.into_iter().flat_map(Release::services).filter(|it| is_left(&it.name));
+        let undefined = earlier.into_iter().flat_map(Release::services).filter(|it| is_orphaned(&it.name));
         let undefined = undefined.map(|it| Warning::Undefined { service: it.name.clone() });
         warnings.into_iter().flatten().chain(without_hosts).chain(undefined).collect()
     }

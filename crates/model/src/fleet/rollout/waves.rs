@@ -12,8 +12,9 @@ impl ServiceContext<'_> {
     pub(in crate::fleet) fn start_wave(&mut self, id: RolloutId, hosts: &[HostId]) -> Result<(), Refusal> {
         self.check_phase(id, &RolloutPhase::Rolling)?;
         self.check_wave_gates(id, hosts)?;
-        let (view, rollout) = (self.view(), self.rollout(id)?);
-        let rechecks = LEVEL_4 <= self.level && !rollout.goes_back();
+        let view = self.view();
+        let rollout = self.rollout(id)?;
+        let rechecks = self.level >= LEVEL_4 && !rollout.is_rollback();
         let awaits_start = rechecks && view.progress(rollout).next == Advance::Start;
         let awaits_wave = rechecks && view.wave_advance(rollout, hosts) == Advance::Wave;
         let is_proven = rollout.is_proven();
@@ -21,8 +22,8 @@ impl ServiceContext<'_> {
         let free = |part: Option<&Part>| part == Some(&Part { wave: None, state: PartState::Pending });
         if !rollout.wave_soaked || hosts.is_empty() || !hosts.iter().all(|host| free(rollout.parts.get(host)))
         {
-            let (assumed, actual) =
-                ("the last wave has soaked, and these hosts wait".into(), "not so".into());
+            let assumed = "the last wave has soaked, and these hosts wait".into();
+            let actual = "not so".into();
             return Err(Refusal::Outdated { assumed, actual });
         }
         let wave = rollout.waves;
@@ -66,7 +67,8 @@ impl ServiceContext<'_> {
             || rollout.wave_soaked
             || parts.any(|part| matches!(part.state, PartState::Pending | PartState::Changing))
         {
-            let (assumed, actual) = ("the wave is done".into(), "not so".into());
+            let assumed = "the wave is done".into();
+            let actual = "not so".into();
             return Err(Refusal::Outdated { assumed, actual });
         }
         (rollout.wave_soaked, rollout.gating.awaits_wave) = (true, false);
@@ -74,13 +76,14 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
-    /// Starts the next wave as part of a handoff. If conditions have changed since it was planned, the planner decides.
+    /// Starts the next wave when a finished host hands off its slot. If conditions have changed since the handoff was
+    /// planned, does nothing, and leaves the decision to the planner.
     pub(in crate::fleet) fn advance_wave(&mut self, id: RolloutId, wave: &[HostId]) {
         let policy = &self.service.policy;
         let may_advance = !wave.is_empty()
-            && wave
-                .iter()
-                .all(|host| self.host(host).is_ok_and(|here| here.availability != Availability::Unknown))
+            && wave.iter().all(|host| {
+                self.host(host).is_ok_and(|host_service| host_service.availability != Availability::Unknown)
+            })
             && policy.wave_soak.is_zero()
             && self.rollout(id).is_ok_and(|rollout| {
                 rollout.paused.is_none()

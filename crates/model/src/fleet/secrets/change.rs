@@ -18,7 +18,7 @@ use crate::{
 pub struct SecretsChange {
     /// Further services that get the change after the first, in this order.
     pub also: Vec<ServiceName>,
-    /// The batch that hosts have stored, with its names.
+    /// The secrets to set: the id of the batch of values that hosts have already stored, and the secrets' names.
     pub set: Option<(BatchId, BTreeSet<String>)>,
     pub unset: BTreeSet<String>,
     /// Keep the change for the next push.
@@ -41,7 +41,7 @@ impl SecretsChange {
 }
 
 impl Rollout {
-    /// Whether it still takes staged changes: it has not started, or has halted and may need them to go on.
+    /// Whether the rollout still accepts staged changes of secrets: it has not started, or has halted and may need them.
     fn awaits_secrets(&self) -> bool {
         self.is_halted() || matches!(self.phase, RolloutPhase::Queued | RolloutPhase::Staging)
     }
@@ -62,7 +62,7 @@ impl ServiceContext<'_> {
             restarts.extend(version.map(|version| (name.clone(), version)));
         }
         let joint: Vec<ServiceName> =
-            restarts.iter().filter(|_| 1 < restarts.len()).map(|(name, _)| name.clone()).collect();
+            restarts.iter().filter(|_| restarts.len() > 1).map(|(name, _)| name.clone()).collect();
         let mut reply = Reply::Done;
         for (name, version) in &restarts {
             reply = self.switch_to(name, |context| context.restart_with(*version, &joint, by))??;
@@ -75,7 +75,8 @@ impl ServiceContext<'_> {
             return Err(Rejection::DuplicateService { service: name.clone() });
         }
         let view = self.view();
-        let all = || names.iter().filter_map(|name| view.named(name)).map(|(_, service)| &service.secrets);
+        let all =
+            || names.iter().filter_map(|name| view.find_service(name)).map(|(_, service)| &service.secrets);
         if (change.apply_staged || change.discard_staged) && all().all(|it| it.staged.is_empty()) {
             return Err(Rejection::NoStagedSecrets);
         }
@@ -96,12 +97,12 @@ impl ServiceContext<'_> {
             .iter()
             .flat_map(|(batch, names)| names.iter().map(|name| (name.clone(), Some(entry(batch)))));
         let mut edits: Edits = change.unset.iter().map(|name| (name.clone(), None)).chain(set).collect();
-        self.emit(None, None, EventKind::Asked { what: change.describe(), by: by.clone() });
+        self.emit(None, None, EventKind::OperatorAction { action: change.describe(), by: by.clone() });
 
-        let carried = self.carried_edits();
-        if let Some(rollout) = self.service.active.filter(|_| !carried.is_empty())
+        let in_flight = self.in_flight_edits();
+        if let Some(rollout) = self.service.active.filter(|_| !in_flight.is_empty())
             && (change.discard_staged
-                || (!change.stage && edits.keys().any(|name| carried.contains_key(name))))
+                || (!change.stage && edits.keys().any(|name| in_flight.contains_key(name))))
         {
             return Err(Rejection::SecretsDuringRollout { service: self.name.clone(), rollout }.into());
         }
@@ -110,13 +111,15 @@ impl ServiceContext<'_> {
         let replaced: Vec<String> =
             edits.keys().filter(|name| secrets.staged.contains_key(*name)).cloned().collect();
         secrets.staged.retain(|name, _| !change.discard_staged && !edits.contains_key(name));
-        edits.retain(|name, edit| edit.is_some() || current.contains_key(name) || carried.contains_key(name));
+        edits.retain(|name, edit| {
+            edit.is_some() || current.contains_key(name) || in_flight.contains_key(name)
+        });
         if change.stage {
             secrets.staged.append(&mut edits);
         }
         let all: Edits = secrets.staged.clone().into_iter().chain(edits.clone()).collect();
         let entries = secrets.edited(if change.apply_staged { &all } else { &edits });
-        if MAX_SECRETS < entries.len().max(secrets.edited(&all).len()) {
+        if entries.len().max(secrets.edited(&all).len()) > MAX_SECRETS {
             return Err(Rejection::TooManySecrets { service: self.name.clone(), limit: MAX_SECRETS }.into());
         }
         if entries == current {
@@ -133,7 +136,7 @@ impl ServiceContext<'_> {
             return Ok(None);
         }
         match replaced.into_iter().next() {
-            // A failure could not bring the staged value back.
+            // Refuse to overwrite a staged value, because it could not be restored if the restart failed.
             Some(name) => Err(Rejection::SecretIsStaged { service: self.name.clone(), name }.into()),
             None if self.service.mixed => {
                 Err(Rejection::SecretsWhileMixed { service: self.name.clone() }.into())
@@ -143,16 +146,18 @@ impl ServiceContext<'_> {
     }
 
     /// The changes that the active rollout is applying, if it is too late to alter them.
-    fn carried_edits(&self) -> Edits {
+    fn in_flight_edits(&self) -> Edits {
         let active =
             self.service.active().filter(|it| !it.awaits_secrets() || it.kind == RolloutKind::Restart);
         let target = active.and_then(|active| active.target.as_ref());
         target.map(|target| self.service.secrets.edits_of(target.secrets)).unwrap_or_default()
     }
 
-    /// Whether a change becomes current at once: nothing runs, or lost secrets block the rollout that would precede it.
+    /// Whether a change takes effect without a rolling restart: nothing is running, or the secrets were lost, so that
+    /// the service cannot finish a rollout until they are set again.
     fn needs_no_restart(&self) -> bool {
-        let (service, is_lost) = (&*self.service, self.are_secrets_lost());
+        let service = &*self.service;
+        let is_lost = self.are_secrets_lost();
         match service.active() {
             Some(active) => active.kind != RolloutKind::Restart && (service.stopped.is_some() || is_lost),
             None if service.mixed => is_lost,
@@ -166,7 +171,7 @@ impl ServiceContext<'_> {
             self.update_secrets(id);
         }
         let running: Vec<_> =
-            self.members().map(|(host, here)| (host.clone(), here.current.clone())).collect();
+            self.members().map(|(host, host_service)| (host.clone(), host_service.current.clone())).collect();
         running.iter().for_each(|(host, release)| self.reopen_for_secrets(host, release.as_ref()));
         self.prune_secrets();
     }

@@ -40,8 +40,8 @@ impl ServiceContext<'_> {
         }
         let future = grant.future_hosts.then_some("all future hosts");
         let hosts = list(grant.hosts.iter().map(HostId::as_str).chain(future));
-        let what = format!("secrets: {} {hosts}", if grant.revoke { "revoke from" } else { "grant to" });
-        self.emit(None, None, EventKind::Asked { what, by: by.clone() });
+        let action = format!("secrets: {} {hosts}", if grant.revoke { "revoke from" } else { "grant to" });
+        self.emit(None, None, EventKind::OperatorAction { action, by: by.clone() });
         Ok(Reply::Done)
     }
 }

@@ -1,7 +1,7 @@
 //! A service's secrets (fleet level 4): their versions, and the hosts that may have them.
 //!
-//! Each [`Release`] in a rollout names the version that it runs with. So a host's way back, its ledger and a rollback
-//! include the secrets, and a host with another version is not on its target.
+//! Each [`Release`] in a rollout names the version of the secrets that it runs with. A host's revert, its ledger and a
+//! rollback therefore cover the secrets too, and a host that runs the right code with another version needs an update.
 
 mod change;
 mod grants;
@@ -19,7 +19,7 @@ pub use self::{change::SecretsChange, grants::SecretsGrant, rollback::RolloutSec
 use crate::{
     Fence, HostId, Release,
     fleet::{HostService, Rollout, RolloutKind},
-    secrets::{Assigned, Entries, Entry, Version},
+    secrets::{AssignedSecrets, Entries, Entry, Version},
 };
 
 /// New values by name. `None` removes a secret.
@@ -36,10 +36,12 @@ pub struct Secrets {
     /// The changes that the next push of a new release applies.
     pub staged: Edits,
     pub granted: BTreeSet<HostId>,
-    /// Every host that declares the service is granted.
+    /// Every host that declares the service may have the secrets, even if it is not in `granted`.
     pub all_hosts: bool,
-    /// A version that a host runs with, but that a recovery has lost. Older versions may lack secrets.
-    pub forgotten: Option<Fence>,
+    /// The newest version that a host runs with, but that was lost when the cluster was recovered. Versions older than
+    /// this one may lack secrets.
+    #[serde(rename = "forgotten")]
+    pub lost_version: Option<Fence>,
 }
 
 /// Why a host cannot start a release with its secrets.
@@ -51,7 +53,8 @@ pub enum MissingSecrets {
     #[error("is fetching the secrets")]
     Fetching,
     #[error("cannot get the secrets: {0}")]
-    Trouble(String),
+    #[serde(rename = "trouble")]
+    FetchFailed(String),
     #[error("would get outdated secrets, because the cluster was recovered without their last changes")]
     Outdated,
 }
@@ -70,7 +73,7 @@ impl Secrets {
 
     #[must_use]
     pub fn is_outdated(&self) -> bool {
-        self.current < self.forgotten
+        self.current < self.lost_version
     }
 
     /// The secrets of a version in use.
@@ -80,55 +83,58 @@ impl Secrets {
         found.map(|known| known.entries.clone()).unwrap_or_default()
     }
 
-    /// The changes from the current version to this one.
+    /// The changes that turn the current version into `version`.
     #[must_use]
     pub fn edits_of(&self, version: Option<Fence>) -> Edits {
-        let (old, new) = (self.entries(self.current), self.entries(version));
+        let old = self.entries(self.current);
+        let new = self.entries(version);
         let changed = old.keys().chain(new.keys()).filter(|name| old.get(*name) != new.get(*name));
         changed.map(|name| (name.clone(), new.get(name).cloned())).collect()
     }
 
     #[must_use]
-    pub fn assigned(&self, host: &HostId, here: &HostService) -> Assigned {
+    pub fn assigned(&self, host: &HostId, host_service: &HostService) -> AssignedSecrets {
         let staged = self.staged.iter().filter_map(|(name, entry)| Some((name.clone(), entry.clone()?)));
-        Assigned {
+        AssignedSecrets {
             is_granted: self.is_granted(host),
             current: self.current,
             versions: self.versions.clone(),
             staged: staged.collect(),
-            held: here.secrets.clone(),
+            stored: host_service.secrets.clone(),
         }
     }
 
-    /// Whether the host has reported all values.
+    /// Whether the host has a grant, and has reported that it stores every version in use and every staged value.
     #[must_use]
-    pub fn is_complete_on(&self, host: &HostId, here: &HostService) -> bool {
+    pub fn is_complete_on(&self, host: &HostId, host_service: &HostService) -> bool {
         self.is_granted(host)
-            && self.versions.iter().all(|version| here.secrets.versions.contains(&version.id))
-            && self.staged.values().flatten().all(|entry| here.secrets.staged.contains(&entry.batch))
+            && self.versions.iter().all(|version| host_service.secrets.versions.contains(&version.id))
+            && self.staged.values().flatten().all(|entry| host_service.secrets.staged.contains(&entry.batch))
     }
 
     /// P23: fails unless the host has all secrets that the release runs with.
     pub(crate) fn check(
         &self,
         host: &HostId,
-        here: &HostService,
+        host_service: &HostService,
         release: &Release,
     ) -> Result<(), MissingSecrets> {
         match release.secrets {
-            version if version < self.forgotten => Err(MissingSecrets::Outdated),
-            Some(version) if !here.secrets.versions.contains(&version) => Err(match &here.secrets.trouble {
-                _ if !self.is_granted(host) => MissingSecrets::Grant,
-                Some(trouble) => MissingSecrets::Trouble(trouble.clone()),
-                None => MissingSecrets::Fetching,
-            }),
+            version if version < self.lost_version => Err(MissingSecrets::Outdated),
+            Some(version) if !host_service.secrets.versions.contains(&version) => {
+                Err(match &host_service.secrets.fetch_error {
+                    _ if !self.is_granted(host) => MissingSecrets::Grant,
+                    Some(error) => MissingSecrets::FetchFailed(error.clone()),
+                    None => MissingSecrets::Fetching,
+                })
+            }
             _ => Ok(()),
         }
     }
 }
 
 impl Rollout {
-    /// Whether it restarts the service with other secrets. Unlike a plain restart, it can be rolled back.
+    /// Whether this rollout restarts the service with different secrets. Unlike a plain restart, it can be rolled back.
     #[must_use]
     pub fn changes_secrets(&self) -> bool {
         self.kind == RolloutKind::Restart

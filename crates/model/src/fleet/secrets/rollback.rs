@@ -19,12 +19,13 @@ use crate::{
 pub struct RolloutSecrets {
     /// An operator has asked this rollback to apply the staged changes.
     pub takes_staged: bool,
-    /// The secrets that changed when it completed.
+    /// The names of the secrets that changed when the rollout completed.
     pub changed: BTreeSet<String>,
 }
 
 impl Rollout {
-    /// Below fleet level 5, only a warning has recorded the names.
+    /// The names of the secrets that this rollout changed. Below fleet level 5 they were recorded only in a warning, so
+    /// they are parsed from its text.
     fn changed_secrets(&self) -> Vec<&str> {
         let versions = self.target.as_ref().zip(self.before.as_ref());
         if !self.secrets.changed.is_empty() || versions.is_none_or(|(new, old)| new.secrets == old.secrets) {
@@ -54,10 +55,10 @@ impl Service {
 }
 
 impl ServiceContext<'_> {
-    /// Call this before `version` becomes the current one.
+    /// Records in rollout `id` which secrets `version` changes. Call this before `version` becomes the current version.
     pub(in crate::fleet) fn record_changed_secrets(&mut self, id: RolloutId, version: Option<Fence>) {
         let changed: BTreeSet<String> = self.service.secrets.edits_of(version).into_keys().collect();
-        if LEVEL_5 <= self.level
+        if self.level >= LEVEL_5
             && !changed.is_empty()
             && let Some(rollout) = self.service.rollouts.get_mut(&id)
         {
@@ -66,23 +67,24 @@ impl ServiceContext<'_> {
     }
 
     /// Makes the rollback that `reply` names apply the staged changes of `services`.
-    pub(in crate::fleet) fn take_staged_secrets(
+    pub(in crate::fleet) fn apply_staged_secrets(
         &mut self,
         services: &[ServiceName],
         reply: &Reply,
     ) -> Result<(), Refusal> {
         let (Reply::Accepted(id) | Reply::Joined(id)) = *reply else {
-            // The next push would get values that were meant for the old release.
+            // No rollback was started. Values that are still staged were meant for the old release, but the next push
+            // would apply them, so the request is refused.
             let is_applied = self.service.secrets.staged.is_empty();
             return if is_applied { Ok(()) } else { Err(Rejection::NoRollbackForSecrets.into()) };
         };
         let view = self.view();
-        let all = || services.iter().filter_map(|name| Some(view.named(name)?.1));
-        let rollouts = || all().filter_map(|service| service.rollouts.get(&id));
+        let named_services = || services.iter().filter_map(|name| Some(view.find_service(name)?.1));
+        let rollouts = || named_services().filter_map(|service| service.rollouts.get(&id));
         if rollouts().any(|rollout| rollout.secrets.takes_staged && rollout.outcome().is_none()) {
             return Ok(());
         }
-        if all().all(|service| service.secrets.staged.is_empty()) {
+        if named_services().all(|service| service.secrets.staged.is_empty()) {
             return Err(Rejection::NoStagedSecrets.into());
         }
         if id != self.new_rollout_id() || rollouts().any(|rollout| rollout.is_undo()) {

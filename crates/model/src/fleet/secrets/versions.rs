@@ -6,11 +6,11 @@ use super::{Edits, Secrets};
 use crate::{
     Fence, HostId, Release, RolloutId,
     fleet::{LEVEL_5, Refusal, Rollout, RolloutKind, context::ServiceContext},
-    secrets::{Entries, Held, Version},
+    secrets::{Entries, StoredSecrets, Version},
 };
 
-/// Bounds the part of a host's report that is kept.
-const MAX_TROUBLE_CHARS: usize = 2000;
+/// The maximum stored length of an error that a host reports.
+const MAX_ERROR_CHARS: usize = 2000;
 
 impl Secrets {
     /// The current secrets with these changes.
@@ -42,11 +42,11 @@ impl Secrets {
 
     /// The version with these entries, which is created as `id` unless it exists.
     pub(super) fn version_of(&mut self, entries: Entries, id: Fence) -> Fence {
-        let is_same = |known: &&Arc<Version>| known.entries == entries && self.forgotten <= Some(known.id);
+        let is_same = |known: &&Arc<Version>| known.entries == entries && self.lost_version <= Some(known.id);
         if let Some(known) = self.versions.iter().find(is_same) {
             return known.id;
         }
-        // No host has heard yet of a version that this log entry has created.
+        // A version created by this log entry has not reached any host yet, so it can be replaced.
         self.versions.retain(|known| known.id != id);
         self.versions.push(Arc::new(Version { id, entries }));
         self.latest = Some(id);
@@ -55,18 +55,19 @@ impl Secrets {
 }
 
 impl ServiceContext<'_> {
-    /// The version for a rollout to `release`. Only a push of a new release applies the staged changes unasked, because
-    /// they may not fit the old code.
+    /// The version for a rollout to `release`. Only a push of a new release applies the staged changes by default,
+    /// because they may not fit the old code.
     pub(in crate::fleet) fn secrets_for(&mut self, release: &Release, kind: RolloutKind) -> Option<Fence> {
         if kind != RolloutKind::Push || !self.service.is_unapproved(release) {
             return self.service.secrets.current;
         }
-        // It may supersede a change, and must have staged those values by then.
+        // The push may supersede an active change of secrets, so its version must already include those values.
         let inherited = self.service.active().map(|active| self.inheritable_edits(active));
         self.version_with_staged(inherited.unwrap_or_default())
     }
 
-    /// The changes of secrets that a push takes over if it supersedes `old`. A host must have run with them.
+    /// The changes of secrets that a push takes over if it supersedes `old`. From fleet level 5 on, there are none
+    /// unless a host has run with the new values and no host has failed.
     fn inheritable_edits(&self, old: &Rollout) -> Edits {
         let is_proven = self.level < LEVEL_5 || (old.is_proven() && old.failures.is_empty());
         let target = old.target.as_ref().filter(|_| old.changes_secrets() && is_proven);
@@ -105,13 +106,13 @@ impl ServiceContext<'_> {
     pub(in crate::fleet) fn are_secrets_lost(&self) -> bool {
         let secrets = &self.service.secrets;
         let is_missing = |version| {
-            self.members().all(|(_, here)| !here.secrets.versions.contains(&version))
-                && self.members().any(|(_, here)| here.secrets.trouble.is_some())
+            self.members().all(|(_, host_service)| !host_service.secrets.versions.contains(&version))
+                && self.members().any(|(_, host_service)| host_service.secrets.fetch_error.is_some())
         };
         secrets.is_outdated() || secrets.current.is_some_and(is_missing)
     }
 
-    /// Stages the proven change of a rollout that a push supersedes, so that it is not lost.
+    /// If the push `new` supersedes `old`, stages the changes of secrets that it inherits, so that they are not lost.
     pub(in crate::fleet) fn inherit_secrets(&mut self, old: RolloutId, new: RolloutId) {
         let is_push = self.rollout(new).is_ok_and(|new| new.kind == RolloutKind::Push);
         let edits = self.rollout(old).ok().filter(|_| is_push).map(|old| self.inheritable_edits(old));
@@ -133,13 +134,14 @@ impl ServiceContext<'_> {
         for release in service.completed.last_mut().into_iter().chain(contract) {
             release.secrets = version;
         }
-        // The release may have failed because of the old values.
+        // Let hosts retry the completed release, which may have failed there because of the old values.
         let completed = service.last_completed().map(|release| release.id.clone());
-        let failed =
-            self.members().filter(|(_, here)| here.failed.as_ref().map(|(id, _)| id) == completed.as_ref());
+        let failed = self
+            .members()
+            .filter(|(_, host_service)| host_service.failed.as_ref().map(|(id, _)| id) == completed.as_ref());
         for host in failed.map(|(host, _)| host.clone()).collect::<Vec<_>>() {
-            if let Ok(here) = self.host_mut(&host) {
-                here.failed = None;
+            if let Ok(host_service) = self.host_mut(&host) {
+                host_service.failed = None;
             }
         }
     }
@@ -152,21 +154,28 @@ impl ServiceContext<'_> {
     }
 
     /// Notices that a host runs with a version which a recovery has lost.
-    pub(in crate::fleet) fn learn_secrets(&mut self, running: &Release) {
+    pub(in crate::fleet) fn detect_lost_secrets(&mut self, running: &Release) {
         let is_earlier = |version: &Fence| version.incarnation < self.writer.fence().incarnation;
         let secrets = &mut self.service.secrets;
         let lost = running.secrets.filter(|version| is_earlier(version) && secrets.latest < Some(*version));
-        secrets.forgotten = secrets.forgotten.max(lost);
+        secrets.lost_version = secrets.lost_version.max(lost);
     }
 
-    pub(in crate::fleet) fn on_secrets(&mut self, host: &HostId, held: &Held) -> Result<(), Refusal> {
+    pub(in crate::fleet) fn on_secrets(
+        &mut self,
+        host: &HostId,
+        reported: &StoredSecrets,
+    ) -> Result<(), Refusal> {
         let assigned = self.service.secrets.assigned(host, self.host(host)?);
         let versions = assigned.versions.iter().map(|version| version.id);
         let staged = assigned.staged.values().map(|entry| entry.batch.clone());
-        self.host_mut(host)?.secrets = Held {
-            versions: versions.filter(|id| held.versions.contains(id)).collect(),
-            staged: staged.filter(|batch| held.staged.contains(batch)).collect(),
-            trouble: held.trouble.as_ref().map(|text| text.chars().take(MAX_TROUBLE_CHARS).collect()),
+        self.host_mut(host)?.secrets = StoredSecrets {
+            versions: versions.filter(|id| reported.versions.contains(id)).collect(),
+            staged: staged.filter(|batch| reported.staged.contains(batch)).collect(),
+            fetch_error: reported
+                .fetch_error
+                .as_ref()
+                .map(|text| text.chars().take(MAX_ERROR_CHARS).collect()),
         };
         self.touch();
         Ok(())

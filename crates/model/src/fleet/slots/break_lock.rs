@@ -16,12 +16,12 @@ impl ServiceContext<'_> {
         fence: Fence,
         by: &Operator,
     ) -> Result<Reply, Refusal> {
-        let held = match lock {
+        let current_fence = match lock {
             Lock::SlotOf(host) => self.host(host)?.change.as_ref().map(|change| change.fence),
             Lock::Migration => self.service.migration_lock.as_ref().map(|lock| lock.fence),
             Lock::Job(job) => self.job_lock(job).map(|run| run.fence),
         };
-        if held != Some(fence) {
+        if current_fence != Some(fence) {
             let assumed = match lock {
                 Lock::SlotOf(host) => format!("the slot of {host} with fence {fence}"),
                 Lock::Migration => format!("the migration lock with fence {fence}"),
@@ -38,16 +38,17 @@ impl ServiceContext<'_> {
 
     /// Describes the current holders of this kind of lock.
     fn holders_of(&self, lock: &Lock) -> String {
-        let held = |host: &HostId, fence: Fence| format!("{host} with fence {fence}");
+        let describe = |host: &HostId, fence: Fence| format!("{host} with fence {fence}");
         let holders: Vec<String> = match lock {
             Lock::SlotOf(_) => {
-                let held =
-                    |(host, here): (&HostId, &HostService)| Some(held(host, here.change.as_ref()?.fence));
-                self.members().filter_map(held).collect()
+                let describe_holder = |(host, host_service): (&HostId, &HostService)| {
+                    Some(describe(host, host_service.change.as_ref()?.fence))
+                };
+                self.members().filter_map(describe_holder).collect()
             }
-            Lock::Job(job) => self.job_lock(job).iter().map(|run| held(&run.host, run.fence)).collect(),
+            Lock::Job(job) => self.job_lock(job).iter().map(|run| describe(&run.host, run.fence)).collect(),
             Lock::Migration => {
-                self.service.migration_lock.iter().map(|lock| held(&lock.host, lock.fence)).collect()
+                self.service.migration_lock.iter().map(|lock| describe(&lock.host, lock.fence)).collect()
             }
         };
         if holders.is_empty() {
@@ -58,19 +59,20 @@ impl ServiceContext<'_> {
     }
 
     pub(in crate::fleet) fn break_slot(&mut self, host: &HostId, by: &Operator) -> Result<Reply, Refusal> {
-        let here = self.host(host)?;
+        let host_service = self.host(host)?;
         if !self.name.is_system() && self.check_no_system_change(host).is_err() {
             return Err(Rejection::SlotHeldBySystem { host: host.clone() }.into());
         }
-        let is_barred =
-            |old| !self.service.fits(old) || here.change.as_ref().is_some_and(|change| change.to.is_none());
-        if here.is_parked() && here.current.as_ref().is_some_and(is_barred) {
+        let must_not_restart = |old| {
+            !self.service.fits(old) || host_service.change.as_ref().is_some_and(|change| change.to.is_none())
+        };
+        if host_service.is_parked() && host_service.current.as_ref().is_some_and(must_not_restart) {
             return Err(Rejection::DrainedBelowFloor { host: host.clone() }.into());
         }
-        // Without its slot, an admitted host would restart its old release.
-        let is_stopped = here.change.as_ref().is_some_and(|change| change.phase == PhaseKind::Parked);
+        // A host that was re-admitted after a drain, but is still stopped, would restart its old release without a slot.
+        let is_stopped = host_service.change.as_ref().is_some_and(|change| change.phase == PhaseKind::Parked);
         let is_too_old = |old| !self.service.fits(old) || self.service.keeps_down(old);
-        if is_stopped && !here.is_parked() && here.current.as_ref().is_some_and(is_too_old) {
+        if is_stopped && !host_service.is_parked() && host_service.current.as_ref().is_some_and(is_too_old) {
             return Err(Rejection::AdmittedBelowFloor { host: host.clone() }.into());
         }
         let change = self.host_mut(host)?.change.take();

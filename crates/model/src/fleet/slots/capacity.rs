@@ -12,19 +12,19 @@ impl ServiceContext<'_> {
     /// P1: checks the slot limit and the budget. A host that is already out needs a slot but no budget, so that an
     /// unhealthy fleet can be repaired. A silent host may still be serving, so it does need budget.
     pub(in crate::fleet) fn check_budget(&self, host: &HostId, slots: u32) -> Result<(), Refusal> {
-        let here = self.host(host)?;
-        if !here.counts_toward_capacity() {
+        let host_service = self.host(host)?;
+        if !host_service.counts_toward_capacity() {
             return Ok(());
         }
         if slots <= self.slots_taken() {
             return Err(Refusal::NoFreeSlot { limit: slots });
         }
         let limit = self.max_unavailable();
-        let others = self
-            .members()
-            .filter(|(other, here)| *other != host && here.counts_toward_capacity() && here.is_out());
+        let others = self.members().filter(|(other, host_service)| {
+            *other != host && host_service.counts_toward_capacity() && host_service.is_out()
+        });
         let out = count(others);
-        if here.availability != Availability::Out && limit <= out {
+        if host_service.availability != Availability::Out && limit <= out {
             return Err(Refusal::Budget { out, limit });
         }
         Ok(())
@@ -37,7 +37,9 @@ impl ServiceContext<'_> {
         if policy.max_unavailable_percent.is_none() {
             return policy.max_unavailable.get();
         }
-        policy.unavailable_limit(self.members().filter(|(_, here)| here.counts_toward_capacity()).count())
+        policy.unavailable_limit(
+            self.members().filter(|(_, host_service)| host_service.counts_toward_capacity()).count(),
+        )
     }
 
     /// Revokes grants that exceed the budget after a host has stopped counting toward capacity, which can lower a
@@ -50,22 +52,28 @@ impl ServiceContext<'_> {
 
     /// P1: the number of counted hosts that are out of service, silent, or hold a slot.
     fn unavailable_count(&self) -> u32 {
-        count(self.members().filter(|(_, here)| here.counts_toward_capacity() && here.is_out()))
+        count(
+            self.members()
+                .filter(|(_, host_service)| host_service.counts_toward_capacity() && host_service.is_out()),
+        )
     }
 
-    /// The number of slots held by counted hosts. A host that was never in service does not use up a slot.
+    /// The number of slots held by hosts that count toward capacity. A host that was never in service does not count.
     fn slots_taken(&self) -> u32 {
-        count(self.members().filter(|(_, here)| here.counts_toward_capacity() && here.change.is_some()))
+        count(self.members().filter(|(_, host_service)| {
+            host_service.counts_toward_capacity() && host_service.change.is_some()
+        }))
     }
 
     /// Revokes unstarted grants, newest first, until the service is within its budget. P1 must still hold when a change
     /// starts, and other hosts may have failed since the grant. A host that is already out of service keeps its grant.
     pub(in crate::fleet) fn revoke_over_budget(&mut self) {
         while self.service.stopped.is_none() && self.max_unavailable() < self.unavailable_count() {
-            let granted = self
-                .members()
-                .filter(|(_, here)| here.counts_toward_capacity() && here.availability != Availability::Out);
-            let unstarted = granted.filter_map(|(host, here)| Some((host, here.change.as_ref()?)));
+            let granted = self.members().filter(|(_, host_service)| {
+                host_service.counts_toward_capacity() && host_service.availability != Availability::Out
+            });
+            let unstarted =
+                granted.filter_map(|(host, host_service)| Some((host, host_service.change.as_ref()?)));
             let unstarted = unstarted.filter(|(_, change)| change.phase == PhaseKind::Granted);
             let unstarted = unstarted.filter(|(_, change)| !(change.is_stop() && self.service.is_stopping()));
             let unstarted = unstarted.filter(|(_, change)| !change.pace.together);

@@ -3,8 +3,9 @@
 use crate::{
     Fence, HostId, RolloutId,
     fleet::{
-        Availability, Cause, Change, EventKind, Failure, Halt, Halting, HostService, LEVEL_3, LEVEL_4, Order,
-        OverlapTest, PartState, PhaseKind, Purpose, Refusal, RolloutPhase, Settled, context::ServiceContext,
+        Availability, Cause, Change, ChangeOutcome, EventKind, Failure, Halt, HaltedPhase, HostService,
+        LEVEL_3, LEVEL_4, Order, OverlapTest, PartState, PhaseKind, Purpose, Refusal, RolloutPhase,
+        context::ServiceContext,
     },
 };
 
@@ -26,7 +27,7 @@ impl ServiceContext<'_> {
             .ok_or(Refusal::Outdated { assumed: format!("fence {fence}"), actual })
     }
 
-    pub(in crate::fleet) fn on_moved(
+    pub(in crate::fleet) fn on_phase_changed(
         &mut self,
         host: &HostId,
         fence: Fence,
@@ -34,19 +35,19 @@ impl ServiceContext<'_> {
         to: PhaseKind,
         reason: Option<&String>,
     ) -> Result<(), Refusal> {
-        let is_restart = LEVEL_4 <= self.level && (from, to) == (PhaseKind::Parked, PhaseKind::Starting);
+        let is_restart = self.level >= LEVEL_4 && (from, to) == (PhaseKind::Parked, PhaseKind::Starting);
         let change = self.change_of(host, fence)?;
         if change.phase != from
             || (change.pace.together && to == PhaseKind::Draining)
             || !(is_valid_transition(from, to) || change.order.allows_extra_transition(from, to))
         {
-            let (assumed, actual) =
-                (format!("{}, then {}", from.word(), to.word()), change.phase.word().into());
+            let assumed = format!("{}, then {}", from.as_str(), to.as_str());
+            let actual = change.phase.as_str().into();
             return Err(Refusal::Outdated { assumed, actual });
         }
         change.phase = to;
         if is_restart && change.to.is_none() {
-            // The host had started its old release before that was withdrawn.
+            // The grant's target was cleared, but the host had already begun to restart its old release.
             change.to.clone_from(&change.from);
         }
         if to == PhaseKind::Draining {
@@ -55,12 +56,12 @@ impl ServiceContext<'_> {
         }
         let rollout = change.purpose.rollout();
         self.on_host_begun(rollout.filter(|_| from == PhaseKind::Granted));
-        let here = self.host_mut(host)?;
-        here.availability = Availability::Out;
-        here.out_reason = Some(to.word().into());
+        let host_service = self.host_mut(host)?;
+        host_service.availability = Availability::Out;
+        host_service.out_reason = Some(to.as_str().into());
         // A retried report needs no second event.
         if from != to {
-            self.emit(rollout, Some(host), EventKind::HostMoved { from, to, reason: reason.cloned() });
+            self.emit(rollout, Some(host), EventKind::HostPhaseChanged { from, to, reason: reason.cloned() });
         }
         Ok(())
     }
@@ -74,26 +75,28 @@ impl ServiceContext<'_> {
         let change = self.change_of(host, fence)?;
         // An agent that was restarted may report the same failure again, which must not count twice.
         if matches!(change.phase, PhaseKind::Granted | PhaseKind::Reverting | PhaseKind::Stuck) {
-            let (assumed, actual) = ("the change is going on".into(), change.phase.word().into());
+            let assumed = "the change is going on".into();
+            let actual = change.phase.as_str().into();
             return Err(Refusal::Outdated { assumed, actual });
         }
         change.phase = PhaseKind::Reverting;
-        let (to, purpose) = (change.to.clone(), change.purpose);
+        let to = change.to.clone();
+        let purpose = change.purpose;
         self.mark_port_unproven(host, failure.phase)?;
         self.shorten_revert(host, failure)?;
         let is_retried = failure.cause == Cause::Release
             && (self.retries_rollback(host, failure) || self.retries_first_overlap(host));
         let failure = &Failure {
-            cause: if is_retried { Cause::Surroundings } else { failure.cause },
+            cause: if is_retried { Cause::Infrastructure } else { failure.cause },
             ..failure.clone()
         };
-        let here = self.host_mut(host)?;
-        here.availability = Availability::Out;
-        here.out_reason = Some(failure.reason.clone());
+        let host_service = self.host_mut(host)?;
+        host_service.availability = Availability::Out;
+        host_service.out_reason = Some(failure.reason.clone());
         match (failure.cause, &to) {
-            (Cause::Release, Some(to)) => here.failed = Some((to.id.clone(), failure.clone())),
+            (Cause::Release, Some(to)) => host_service.failed = Some((to.id.clone(), failure.clone())),
             (Cause::Release, None) => (),
-            (Cause::Surroundings, _) => here.abandoned_reason = Some(failure.reason.clone()),
+            (Cause::Infrastructure, _) => host_service.abandoned_reason = Some(failure.reason.clone()),
         }
         let release = to.as_ref().map(|release| release.id.clone());
         self.emit(purpose.rollout(), Some(host), EventKind::HostFailed { release, failure: failure.clone() });
@@ -108,8 +111,8 @@ impl ServiceContext<'_> {
     /// Ends the change and frees the slot.
     pub(in crate::fleet) fn end_change(&mut self, host: &HostId, fence: Fence) -> Result<Change, Refusal> {
         self.change_of(host, fence)?;
-        let here = self.host_mut(host)?;
-        here.change.take().ok_or(Refusal::NoRollout)
+        let host_service = self.host_mut(host)?;
+        host_service.change.take().ok_or(Refusal::NoRollout)
     }
 
     pub(in crate::fleet) fn on_changed(&mut self, host: &HostId, fence: Fence) -> Result<(), Refusal> {
@@ -118,16 +121,17 @@ impl ServiceContext<'_> {
         self.mark_port_proven(host, &change);
         self.record_overlap_test(host, &change);
         let has_completed = self.service.last_completed().is_some();
-        let here = self.host_mut(host)?;
-        here.current.clone_from(&change.to);
-        (here.abandoned, here.setbacks) = (0, 0);
-        here.failed = None;
+        let host_service = self.host_mut(host)?;
+        host_service.current.clone_from(&change.to);
+        (host_service.abandoned, host_service.setbacks) = (0, 0);
+        host_service.failed = None;
         // A host that a rollout leaves without a release stops counting toward capacity. Otherwise a failed first
         // rollout could not be rolled back on all hosts. The host still counts after maintenance, or if a release has
         // since completed.
-        here.counted &= here.current.is_some() || change.purpose.rollout().is_none() || has_completed;
-        if LEVEL_3 <= self.level && change.purpose == Purpose::Converge {
-            // A host that is admitted while its release is quarantined has no release afterwards.
+        host_service.counted &=
+            host_service.current.is_some() || change.purpose.rollout().is_none() || has_completed;
+        if self.level >= LEVEL_3 && change.purpose == Purpose::Converge {
+            // A drained host that is re-admitted while its release is quarantined ends up without a release.
             self.reopen_part(host, change.to.as_ref());
         }
         let release = change.to.as_ref().map(|release| release.id.clone());
@@ -140,7 +144,7 @@ impl ServiceContext<'_> {
         self.emit(
             change.purpose.rollout(),
             Some(host),
-            EventKind::HostSettled { release, end: Settled::Changed },
+            EventKind::HostSettled { release, end: ChangeOutcome::Changed },
         );
         self.mark_changed_if_on_target(host);
         Ok(())
@@ -148,15 +152,15 @@ impl ServiceContext<'_> {
 
     pub(in crate::fleet) fn on_reverted(&mut self, host: &HostId, fence: Fence) -> Result<(), Refusal> {
         let change = self.end_change(host, fence)?;
-        let here = self.host_mut(host)?;
-        here.current.clone_from(&change.from);
+        let host_service = self.host_mut(host)?;
+        host_service.current.clone_from(&change.from);
         let release = change.from.map(|release| release.id);
         let availability = if release.is_some() { Availability::In } else { Availability::Out };
         self.set_availability(host, availability);
         self.emit(
             change.purpose.rollout(),
             Some(host),
-            EventKind::HostSettled { release, end: Settled::Reverted },
+            EventKind::HostSettled { release, end: ChangeOutcome::Reverted },
         );
         let increment = u32::from(!change.revert);
         match change.purpose {
@@ -165,15 +169,15 @@ impl ServiceContext<'_> {
                 self.requeue_host(rollout, host);
                 let is_trial = change.order == Order::Trial || change.compares_ports;
                 if !(is_trial && self.fall_back(rollout, host, OverlapTest::Failed)) {
-                    let here = self.host_mut(host)?;
-                    here.abandoned = here.abandoned.saturating_add(increment);
-                    here.setbacks = here.setbacks.saturating_add(increment);
+                    let host_service = self.host_mut(host)?;
+                    host_service.abandoned = host_service.abandoned.saturating_add(increment);
+                    host_service.setbacks = host_service.setbacks.saturating_add(increment);
                     self.halt_after_setbacks(rollout, host, if is_trial { 1 } else { MAX_SETBACKS })?;
                 }
             }
             Purpose::Converge => {
-                let here = self.host_mut(host)?;
-                here.abandoned = here.abandoned.saturating_add(increment);
+                let host_service = self.host_mut(host)?;
+                host_service.abandoned = host_service.abandoned.saturating_add(increment);
             }
             Purpose::Rollout(_) | Purpose::Park | Purpose::System => (),
         }
@@ -186,13 +190,13 @@ impl ServiceContext<'_> {
         let is_rolling = self.service.active == Some(id)
             && self.rollout(id)?.phase == RolloutPhase::Rolling
             && !self.rollout(id)?.is_undo();
-        let here = self.host_mut(host)?;
-        if !is_rolling || here.setbacks < limit {
+        let host_service = self.host_mut(host)?;
+        if !is_rolling || host_service.setbacks < limit {
             return Ok(());
         }
-        let times = std::mem::take(&mut here.setbacks);
-        let reason = here.abandoned_reason.clone().unwrap_or_default();
-        self.halt(id, Halting::Rolling, Halt::SetBack { host: host.clone(), times, reason });
+        let times = std::mem::take(&mut host_service.setbacks);
+        let reason = host_service.abandoned_reason.clone().unwrap_or_default();
+        self.halt(id, HaltedPhase::Rolling, Halt::Setback { host: host.clone(), times, reason });
         Ok(())
     }
 
@@ -204,23 +208,25 @@ impl ServiceContext<'_> {
     ) -> Result<(), Refusal> {
         let change = self.change_of(host, fence)?;
         if matches!(change.phase, PhaseKind::Granted | PhaseKind::Stuck) {
-            let (assumed, actual) = ("the host goes back".into(), change.phase.word().into());
+            let assumed = "the host goes back".into();
+            let actual = change.phase.as_str().into();
             return Err(Refusal::Outdated { assumed, actual });
         }
         change.phase = PhaseKind::Stuck;
-        let (purpose, from) = (change.purpose, change.from.as_ref().map(|release| release.id.clone()));
-        let is_recorded = LEVEL_4 <= self.level && !self.name.is_system();
-        let here = self.host_mut(host)?;
-        here.was_stuck = is_recorded;
-        here.availability = Availability::Out;
-        here.out_reason = Some(failure.reason.clone());
+        let purpose = change.purpose;
+        let from = change.from.as_ref().map(|release| release.id.clone());
+        let records_stuck = self.level >= LEVEL_4 && !self.name.is_system();
+        let host_service = self.host_mut(host)?;
+        host_service.was_stuck = records_stuck;
+        host_service.availability = Availability::Out;
+        host_service.out_reason = Some(failure.reason.clone());
         self.emit(
             purpose.rollout(),
             Some(host),
             EventKind::HostFailed { release: from, failure: failure.clone() },
         );
         if let Some(rollout) = purpose.rollout().filter(|_| failure.cause == Cause::Release) {
-            self.acquit_rollback_target(rollout, host)?;
+            self.unquarantine_rollback_target(rollout, host)?;
         }
         // A rollback continues without the host. Any other rollout is left as it is: a failure of its release has already
         // been counted, and a failed revert is not that release's fault.
@@ -239,22 +245,22 @@ impl ServiceContext<'_> {
         reason: &str,
     ) -> Result<(), Refusal> {
         let change = self.end_change(host, fence)?;
-        let here = self.host_mut(host)?;
-        here.abandoned = here.abandoned.saturating_add(1);
-        here.abandoned_reason = Some(reason.to_owned());
+        let host_service = self.host_mut(host)?;
+        host_service.abandoned = host_service.abandoned.saturating_add(1);
+        host_service.abandoned_reason = Some(reason.to_owned());
         let release = change.from.map(|release| release.id);
         // A host that started the change has rejoined, and one that declined it is unaffected. After a silence or a
         // recovery this report may be stale, so wait for the host's next availability report.
-        let is_known = here.availability != Availability::Unknown;
-        // A stuck host can decline a takeover after it has asked to begin.
-        let is_still_stuck = here.was_stuck && change.phase != PhaseKind::Aborting;
+        let is_known = host_service.availability != Availability::Unknown;
+        // A stuck host may report the start of a change that replaces the stuck one, and then still decline it.
+        let is_still_stuck = host_service.was_stuck && change.phase != PhaseKind::Aborting;
         if release.is_some() && change.phase != PhaseKind::Granted && is_known && !is_still_stuck {
             self.set_availability(host, Availability::In);
         }
         if let Purpose::Rollout(rollout) = change.purpose {
             self.requeue_host(rollout, host);
         }
-        let end = Settled::Abandoned { reason: reason.to_owned() };
+        let end = ChangeOutcome::Abandoned { reason: reason.to_owned() };
         self.emit(change.purpose.rollout(), Some(host), EventKind::HostSettled { release, end });
         let is_declined_overlap = change.phase == PhaseKind::Granted && !change.order.replaces();
         if let Some(rollout) = change.purpose.rollout().filter(|_| is_declined_overlap) {
@@ -269,15 +275,16 @@ impl ServiceContext<'_> {
         if change.purpose.rollout().is_some()
             || matches!(change.phase, PhaseKind::Granted | PhaseKind::Parked)
         {
-            let (assumed, actual) = ("the host leaves for maintenance".into(), change.phase.word().into());
+            let assumed = "the host leaves for maintenance".into();
+            let actual = change.phase.as_str().into();
             return Err(Refusal::Outdated { assumed, actual });
         }
         change.phase = PhaseKind::Parked;
         let release = change.from.as_ref().map(|release| release.id.clone());
-        let here = self.host_mut(host)?;
-        here.availability = Availability::Out;
-        here.out_reason = Some(HostService::MAINTENANCE_REASON.into());
-        self.emit(None, Some(host), EventKind::HostSettled { release, end: Settled::Parked });
+        let host_service = self.host_mut(host)?;
+        host_service.availability = Availability::Out;
+        host_service.out_reason = Some(HostService::MAINTENANCE_REASON.into());
+        self.emit(None, Some(host), EventKind::HostSettled { release, end: ChangeOutcome::Parked });
         Ok(())
     }
 }

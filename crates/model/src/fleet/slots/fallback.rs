@@ -1,7 +1,7 @@
-//! With `beside_fallback`, a service that cannot run twice stops its old release first.
+//! With `beside_fallback`, a service that cannot run two copies on one host stops its old release first.
 //!
-//! Such a service fails like a bad release. So the canary tries again in the usual order, and only that attempt can
-//! quarantine the release.
+//! The failure of a second copy looks like that of a bad release. The canary therefore tries again, stopping the old
+//! release first, and only this second attempt can quarantine the release.
 
 use serde::{Deserialize, Serialize};
 
@@ -27,7 +27,8 @@ pub enum OverlapTest {
 }
 
 impl Rollout {
-    /// Whether the release has yet to show that it runs beside the old one. A canary that stopped first does not show it.
+    /// Whether the release has yet to show that it can run beside the old one. A canary that stopped its old release
+    /// first has not shown that.
     pub(super) fn tests_overlap(&self) -> bool {
         self.has_canary() && self.overlap_test == OverlapTest::Pending
     }
@@ -36,46 +37,53 @@ impl Rollout {
         matches!(self.overlap_test, OverlapTest::Failed | OverlapTest::Declined)
     }
 
-    /// `restart` is the operator's test of whether the service can run twice.
+    /// Whether this is a plain `restart`, with which an operator tests again whether two copies can run on one host.
     fn retests_overlap(&self) -> bool {
         self.kind == RolloutKind::Restart && !self.changes_secrets()
     }
 }
 
-/// Only hosts that count toward capacity keep another one from taking the service down.
-fn are_several<'a>(hosts: impl Iterator<Item = (&'a HostId, &'a HostService)>) -> bool {
-    hosts.filter(|(_, here)| here.counts_toward_capacity()).nth(1).is_some()
+/// Whether at least two hosts count toward capacity, so that one can stop without taking the service down.
+fn has_several_counted<'a>(hosts: impl Iterator<Item = (&'a HostId, &'a HostService)>) -> bool {
+    hosts.filter(|(_, host_service)| host_service.counts_toward_capacity()).nth(1).is_some()
 }
 
 impl Fleet {
     /// Whether the host stops the service's old release first if it cannot run a second copy.
     #[must_use]
     pub fn falls_back(&self, host: &HostId, service: &ServiceName) -> bool {
-        let here = self.hosts.get(host).and_then(|record| record.services.get(service));
-        here.is_some_and(|here| here.declaration.beside_fallback) && self.has_several_hosts(service)
+        let host_service = self.hosts.get(host).and_then(|record| record.services.get(service));
+        host_service.is_some_and(|host_service| host_service.declaration.beside_fallback)
+            && self.has_several_hosts(service)
     }
 
     pub(in crate::fleet) fn has_several_hosts(&self, service: &ServiceName) -> bool {
-        are_several(self.declaring(service))
+        has_several_counted(self.hosts_declaring(service))
     }
 }
 
 impl View<'_> {
-    /// The only host never falls back, because that would take the service down.
-    pub(in crate::fleet) fn may_fall_back(&self, here: &HostService) -> bool {
-        here.declaration.beside_fallback && are_several(self.members(self.name))
+    /// A service's only host never falls back, because that would take the service down.
+    pub(in crate::fleet) fn may_fall_back(&self, host_service: &HostService) -> bool {
+        host_service.declaration.beside_fallback && has_several_counted(self.members(self.name))
     }
 
-    pub(in crate::fleet) fn has_fallen_back(&self, here: &HostService, rollout: Option<&Rollout>) -> bool {
-        let is_known = self.service.stops_first.is_some() && !rollout.is_some_and(Rollout::retests_overlap);
-        (is_known || rollout.is_some_and(Rollout::stops_first)) && self.may_fall_back(here)
+    pub(in crate::fleet) fn has_fallen_back(
+        &self,
+        host_service: &HostService,
+        rollout: Option<&Rollout>,
+    ) -> bool {
+        let service_stops_first =
+            self.service.stops_first.is_some() && !rollout.is_some_and(Rollout::retests_overlap);
+        (service_stops_first || rollout.is_some_and(Rollout::stops_first)) && self.may_fall_back(host_service)
     }
 }
 
 impl ServiceContext<'_> {
-    /// Lets the rest of the rollout stop first, if the host allows it. Returns whether it does.
+    /// Makes the rollout's remaining changes stop the old release first, if `host` may fall back and the rollout is
+    /// rolling. Returns whether both conditions hold.
     pub(super) fn fall_back(&mut self, id: RolloutId, host: &HostId, result: OverlapTest) -> bool {
-        if !self.host(host).is_ok_and(|here| self.view().may_fall_back(here)) {
+        if !self.host(host).is_ok_and(|host_service| self.view().may_fall_back(host_service)) {
             return false;
         }
         let Some(rollout) = self.rollout_mut(id).ok().filter(|it| it.phase == RolloutPhase::Rolling) else {
@@ -88,9 +96,12 @@ impl ServiceContext<'_> {
         true
     }
 
-    /// Gives a rollback's target a second attempt if it has failed to start beside the other release. Returns whether it does.
+    /// Gives a rollback's target a second attempt if it has failed to start beside the running release. Returns whether
+    /// there will be a second attempt.
     pub(super) fn retries_rollback(&mut self, host: &HostId, failure: &Failure) -> bool {
-        let Some(change) = self.host(host).ok().and_then(|here| here.change.as_ref()) else { return false };
+        let Some(change) = self.host(host).ok().and_then(|host_service| host_service.change.as_ref()) else {
+            return false;
+        };
         let Some(id) = change.purpose.rollout() else { return false };
         let can_revert = change
             .from
@@ -103,19 +114,20 @@ impl ServiceContext<'_> {
             && self.fall_back(id, host, OverlapTest::Failed)
     }
 
-    /// Gives a release a second attempt if it has failed in the service's first overlap, even during the soak: a part that
-    /// cannot run twice may fail after the probe has passed. Later overlaps do not, so a crash reaches visitors only once.
+    /// Gives a release a second attempt if it has failed in the service's first overlap. This includes the soak,
+    /// because a component that cannot run twice may fail after the probe has passed. In later overlaps a failed soak
+    /// is not retried, so that users are exposed to a crashing release only once.
     pub(super) fn retries_first_overlap(&mut self, host: &HostId) -> bool {
-        let change = self.host(host).ok().and_then(|here| here.change.as_ref());
+        let change = self.host(host).ok().and_then(|host_service| host_service.change.as_ref());
         let rollout = change.filter(|it| it.first_overlap).and_then(|it| it.purpose.rollout());
         rollout.is_some_and(|id| self.fall_back(id, host, OverlapTest::Failed))
     }
 
-    /// Records what a successful change has shown about running twice.
+    /// Records whether a successful change has shown that two copies of the service can run on one host.
     pub(super) fn record_overlap_test(&mut self, host: &HostId, change: &Change) {
         let Some(id) = change.purpose.rollout() else { return };
-        let (Ok(here), Ok(rollout)) = (self.host(host), self.rollout(id)) else { return };
-        if !here.declaration.beside_fallback && !self.view().changes_together() {
+        let (Ok(host_service), Ok(rollout)) = (self.host(host), self.rollout(id)) else { return };
+        if !host_service.declaration.beside_fallback && !self.view().changes_together() {
             return;
         }
         let result = rollout.overlap_test;

@@ -19,25 +19,26 @@ impl Rollout {
     }
 
     /// Whether this rollout may replace the change that the host is stuck in. The host keeps its slot, so P1 holds.
-    pub(crate) fn takes_over(&self, here: &HostService) -> bool {
-        let is_other = here.change.as_ref().is_some_and(|change| change.purpose.rollout() != Some(self.id));
-        // Only rollouts of fleet level 4 have an intent.
+    pub(crate) fn takes_over(&self, host_service: &HostService) -> bool {
+        let is_other_change =
+            host_service.change.as_ref().is_some_and(|change| change.purpose.rollout() != Some(self.id));
+        // `intent` is recorded from fleet level 4 on, so this excludes rollouts from before that level.
         self.intent.is_some()
             && !self.is_undo()
             && !self.service.is_system()
-            && here.is_stuck()
-            && is_other
-            && here.excluded.is_none()
-            && here.parked.is_none()
+            && host_service.is_stuck()
+            && is_other_change
+            && host_service.excluded.is_none()
+            && host_service.parked.is_none()
     }
 }
 
 impl View<'_> {
-    /// Whether a host is stuck in a change of this rollout, or after its turn in it.
+    /// Whether any host is stuck, either in a change of this rollout or after the rollout has finished with that host.
     pub(in crate::fleet) fn has_stuck_host(&self, rollout: &Rollout) -> bool {
         !rollout.service.is_system()
-            && self.included(&rollout.service).any(|(host, here)| {
-                let change = here.change.as_ref().filter(|change| change.phase == PhaseKind::Stuck);
+            && self.included_hosts(&rollout.service).any(|(host, host_service)| {
+                let change = host_service.change.as_ref().filter(|change| change.phase == PhaseKind::Stuck);
                 change.is_some_and(|change| {
                     change.purpose.rollout() == Some(rollout.id) || rollout.is_done_with(host)
                 })
@@ -59,7 +60,7 @@ impl ServiceContext<'_> {
         {
             return Err(Refusal::Outdated {
                 assumed: format!("{id} rolls and it is the turn of {host}"),
-                actual: format!("{}, wave {wave:?}, part {part:?}", rollout.phase.word()),
+                actual: format!("{}, wave {wave:?}, part {part:?}", rollout.phase.label()),
             });
         }
         self.view().check_turn(rollout)?;
@@ -84,7 +85,8 @@ impl ServiceContext<'_> {
             return;
         }
         for host in next {
-            let is_reachable = self.host(host).is_ok_and(|here| here.availability != Availability::Unknown);
+            let is_reachable =
+                self.host(host).is_ok_and(|host_service| host_service.availability != Availability::Unknown);
             if is_reachable && self.grant(id, host).is_ok() {
                 return;
             }
@@ -101,7 +103,7 @@ impl ServiceContext<'_> {
         // A gate can hold the rollout for days, and a new host must serve meanwhile.
         let view = self.view();
         let is_new_at_gate = self.service.active().is_some_and(|active| {
-            self.host(host).is_ok_and(|here| active.leaves_empty(host, here))
+            self.host(host).is_ok_and(|host_service| active.leaves_empty(host, host_service))
                 && (active.gating.fired.is_some()
                     || view.companions(active).iter().any(|other| view.is_gated(other)))
         });
@@ -126,7 +128,7 @@ impl ServiceContext<'_> {
     pub(in crate::fleet) fn park(&mut self, host: &HostId) -> Result<(), Refusal> {
         self.check_park(host)?;
         // A stop replaces the grant of a stuck host. A suspended rollout would wait forever for that change to end.
-        if LEVEL_5 <= self.level
+        if self.level >= LEVEL_5
             && let Some(id) = self.host(host)?.change.as_ref().and_then(|stuck| stuck.purpose.rollout())
             && self.service.active == Some(id)
         {
@@ -137,11 +139,11 @@ impl ServiceContext<'_> {
     }
 
     pub(in crate::fleet) fn check_park(&self, host: &HostId) -> Result<(), Refusal> {
-        let here = self.host(host)?;
-        if self.service.stopped.is_some() && here.awaits_stop() {
+        let host_service = self.host(host)?;
+        if self.service.stopped.is_some() && host_service.awaits_stop() {
             return Ok(());
         }
-        if here.parked.is_none() {
+        if host_service.parked.is_none() {
             return Err(Rejection::DrainNotRequested { host: host.clone() }.into());
         }
         self.check_free(host, Purpose::Park)?;
@@ -156,13 +158,14 @@ impl ServiceContext<'_> {
         limit: u32,
     ) -> Result<(), Refusal> {
         self.check_not_stopped()?;
-        let (here, rollout) = (self.host(host)?, purpose.rollout().and_then(|id| self.rollout(id).ok()));
-        let takes_over = rollout.is_some_and(|rollout| rollout.takes_over(here));
+        let host_service = self.host(host)?;
+        let rollout = purpose.rollout().and_then(|id| self.rollout(id).ok());
+        let takes_over = rollout.is_some_and(|rollout| rollout.takes_over(host_service));
         if takes_over {
             self.check_no_system_change(host)?;
         } else {
             self.check_free(host, purpose)?;
-            if !self.pace(here, purpose).together {
+            if !self.pace(host_service, purpose).together {
                 self.check_budget(host, limit)?;
             }
         }
@@ -173,16 +176,17 @@ impl ServiceContext<'_> {
             return self.give_host_slot(host, purpose, to);
         }
         if takes_over {
-            // After a silence its availability is unknown, and the grant would be revoked for lack of budget.
+            // If the stuck host has been silent, its availability is unknown. Mark it as out of service, or the new
+            // grant would be revoked for lack of budget.
             self.set_availability(host, Availability::Out);
         }
         self.record_slot(host, purpose, to)
     }
 
-    fn pace(&self, here: &HostService, purpose: Purpose) -> Pace {
+    fn pace(&self, host_service: &HostService, purpose: Purpose) -> Pace {
         let view = self.view();
         match purpose.rollout().and_then(|id| self.rollout(id).ok()) {
-            Some(rollout) => view.pace(rollout, rollout.waves.saturating_sub(1), here),
+            Some(rollout) => view.pace(rollout, rollout.waves.saturating_sub(1), host_service),
             None if view.changes_together() => Pace { together: false, soak: Soak::Policy },
             None => Pace::default(),
         }
@@ -195,21 +199,22 @@ impl ServiceContext<'_> {
         to: Option<Release>,
     ) -> Result<(), Refusal> {
         let fence = self.writer.fence();
-        let here = self.host(host)?;
+        let host_service = self.host(host)?;
         let rollout = purpose.rollout().and_then(|id| self.rollout(id).ok());
         let order = match purpose {
             Purpose::Park | Purpose::System => Order::Replace,
-            Purpose::Rollout(_) | Purpose::Converge => self.view().order(here, rollout, to.as_ref()),
+            Purpose::Rollout(_) | Purpose::Converge => self.view().order(host_service, rollout, to.as_ref()),
         };
-        let first_overlap = self.is_first_overlap(here, order);
-        let pace = self.pace(here, purpose);
-        let compares_ports = here.declaration.beside_fallback
+        let first_overlap = self.is_first_overlap(host_service, order);
+        let pace = self.pace(host_service, purpose);
+        let compares_ports = host_service.declaration.beside_fallback
             && !order.replaces()
             && rollout.is_some_and(Rollout::tests_overlap);
-        let here = self.host_mut(host)?;
-        let (from, phase) = (here.current.clone(), PhaseKind::Granted);
+        let host_service = self.host_mut(host)?;
+        let from = host_service.current.clone();
+        let phase = PhaseKind::Granted;
         let release = to.as_ref().map(|release| release.id.clone());
-        here.change = Some(Change {
+        host_service.change = Some(Change {
             fence,
             purpose,
             to,
@@ -230,9 +235,9 @@ impl ServiceContext<'_> {
     }
 
     fn check_free(&self, host: &HostId, purpose: Purpose) -> Result<(), Refusal> {
-        let here = self.host(host)?;
-        let state = match (&here.change, &here.excluded, &here.parked) {
-            (Some(change), _, _) => format!("{} already", change.phase.word()),
+        let host_service = self.host(host)?;
+        let state = match (&host_service.change, &host_service.excluded, &host_service.parked) {
+            (Some(change), _, _) => format!("{} already", change.phase.as_str()),
             (None, Some(_), _) if purpose != Purpose::Park => "excluded".into(),
             (None, _, Some(_)) if purpose != Purpose::Park => "drained for maintenance".into(),
             _ => return self.check_no_system_change(host),
@@ -252,7 +257,10 @@ impl ServiceContext<'_> {
         match self.service.migration(release, host) {
             MigrationState::NotNeeded | MigrationState::Succeeded => (),
             state => {
-                return Err(Refusal::NotMigrated { release: release.id.clone(), state: state.word().into() });
+                return Err(Refusal::NotMigrated {
+                    release: release.id.clone(),
+                    state: state.label().into(),
+                });
             }
         }
         self.service.check_not_ahead(release)?;

@@ -40,7 +40,8 @@ pub struct Change {
     pub ran_twice: bool,
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub pace: Pace,
-    /// The new copy must listen on as many ports as the old one, or it could be using one of the old one's.
+    /// The new process must listen on as many ports as the old process. With fewer, it could be relying on a port that
+    /// the old process still owns.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub compares_ports: bool,
 }
@@ -118,7 +119,7 @@ impl PhaseKind {
 
     /// The stable name used in replies and output.
     #[must_use]
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::Steady => "steady",
             Self::Granted => "granted",
@@ -135,19 +136,19 @@ impl PhaseKind {
         }
     }
 
-    /// The display name. [`Self::word`] is part of replicated replies, and cannot change.
+    /// The display name. [`Self::as_str`] is part of replicated replies, and cannot change.
     #[must_use]
     pub fn label(self) -> &'static str {
         match self {
             Self::Steady => "running",
             Self::Parked => "drained",
-            other => other.word(),
+            other => other.as_str(),
         }
     }
 }
 
 impl fmt::Display for PhaseKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(self.word())
+        f.pad(self.as_str())
     }
 }

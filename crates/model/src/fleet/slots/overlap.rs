@@ -1,6 +1,6 @@
 //! Decides when a new release starts beside the old one, and tracks the old one while it drains.
 //!
-//! Such a change counts as out like any other, so P1 holds even if both releases fail.
+//! The host counts as unavailable, as in any other change, so P1 (`max_unavailable`) holds even if both releases fail.
 
 use serde::{Deserialize, Serialize};
 
@@ -87,30 +87,38 @@ impl HostService {
 
 impl View<'_> {
     /// Chooses the order for a new grant of an update.
-    pub(super) fn order(&self, here: &HostService, rollout: Option<&Rollout>, to: Option<&Release>) -> Order {
-        let (Some(port), Some(from), Some(to)) = (here.overlap.port, &here.current, to) else {
+    pub(super) fn order(
+        &self,
+        host_service: &HostService,
+        rollout: Option<&Rollout>,
+        to: Option<&Release>,
+    ) -> Order {
+        let (Some(port), Some(from), Some(to)) = (host_service.overlap.port, &host_service.current, to)
+        else {
             return Order::Replace;
         };
-        let is_useful = here.availability != Availability::Out || here.is_warm(to);
-        if !is_useful || !self.service.policy.beside || self.has_fallen_back(here, rollout) {
+        let is_useful = host_service.availability != Availability::Out || host_service.is_warm(to);
+        if !is_useful || !self.service.policy.beside || self.has_fallen_back(host_service, rollout) {
             return Order::Replace;
         }
         // A failed trial reverts and halts, so it needs a requested rollout and a release to revert to.
         let is_requested = rollout.is_some_and(|it| !it.is_undo());
-        let halts = is_requested && !self.service.quarantine.contains_key(&from.id);
+        let can_halt = is_requested && !self.service.quarantine.contains_key(&from.id);
         let proven = self.service.overlapped.contains(&port);
         let has_passed = rollout.is_some_and(|it| it.overlap_test == OverlapTest::Passed);
-        if self.may_fall_back(here) {
+        if self.may_fall_back(host_service) {
             match rollout {
-                // Any release can be the first that cannot run twice.
-                Some(it) if it.tests_overlap() => return if halts { Order::Trial } else { Order::Replace },
+                // Even if earlier releases could run as two copies, this release may be unable to.
+                Some(it) if it.tests_overlap() => {
+                    return if can_halt { Order::Trial } else { Order::Replace };
+                }
                 // A rollback has no time for a trial.
                 Some(it) if !it.has_canary() && !proven => return Order::Replace,
                 _ => (),
             }
         }
-        let doubtful = (from.has_same_code(to) && !has_passed) || !proven;
-        match (halts && doubtful, halts || proven) {
+        let needs_trial = (from.has_same_code(to) && !has_passed) || !proven;
+        match (can_halt && needs_trial, can_halt || proven) {
             (true, _) => Order::Trial,
             (false, true) => Order::Beside,
             (false, false) => Order::Replace,
@@ -119,56 +127,57 @@ impl View<'_> {
 }
 
 impl ServiceContext<'_> {
-    pub(super) fn is_first_overlap(&self, here: &HostService, order: Order) -> bool {
-        let is_unproven = here.overlap.port.is_some_and(|port| !self.service.overlapped.contains(&port));
-        LEVEL_3 <= self.level && order == Order::Trial && is_unproven
+    pub(super) fn is_first_overlap(&self, host_service: &HostService, order: Order) -> bool {
+        let is_unproven =
+            host_service.overlap.port.is_some_and(|port| !self.service.overlapped.contains(&port));
+        self.level >= LEVEL_3 && order == Order::Trial && is_unproven
     }
 
     /// Records that the service can run twice with the host's second port, if the finished change overlapped.
     pub(super) fn mark_port_proven(&mut self, host: &HostId, change: &Change) {
-        let port = self.host(host).ok().and_then(|here| here.overlap.port);
+        let port = self.host(host).ok().and_then(|host_service| host_service.overlap.port);
         self.service.overlapped.extend(port.filter(|_| change.ran_twice));
     }
 
     /// A trial that fails before its soak makes the host's second port unproven: the service may be unable to run twice.
     pub(super) fn mark_port_unproven(&mut self, host: &HostId, phase: PhaseKind) -> Result<(), Refusal> {
         if self.view().may_fall_back(self.host(host)?) {
-            // The second attempt decides.
+            // Decided later, by the outcome of the second attempt, which stops the old release first.
             return Ok(());
         }
-        let here = self.host_mut(host)?;
-        let tried = here.change.as_ref().is_some_and(|change| change.order == Order::Trial);
-        if let Some(port) = here.overlap.port.filter(|_| tried && phase < PhaseKind::Soaking) {
+        let host_service = self.host_mut(host)?;
+        let is_trial = host_service.change.as_ref().is_some_and(|change| change.order == Order::Trial);
+        if let Some(port) = host_service.overlap.port.filter(|_| is_trial && phase < PhaseKind::Soaking) {
             self.service.overlapped.remove(&port);
         }
         Ok(())
     }
 
-    pub(in crate::fleet) fn on_overlap(&mut self, host: &HostId, now: &Overlap) -> Result<(), Refusal> {
-        let here = self.host_mut(host)?;
-        let before = std::mem::replace(&mut here.overlap, now.clone());
-        let rollout = here.change.as_ref().and_then(|change| change.purpose.rollout());
-        let wanted = here.change.as_ref().and_then(|change| {
+    pub(in crate::fleet) fn on_overlap(&mut self, host: &HostId, reported: &Overlap) -> Result<(), Refusal> {
+        let host_service = self.host_mut(host)?;
+        let before = std::mem::replace(&mut host_service.overlap, reported.clone());
+        let rollout = host_service.change.as_ref().and_then(|change| change.purpose.rollout());
+        let wanted = host_service.change.as_ref().and_then(|change| {
             let release = if change.phase < PhaseKind::Reverting { &change.to } else { &change.from };
             Some(release.as_ref()?.id.clone())
         });
         self.touch();
         if self.level < LEVEL_3 {
             // A warm release kept running until the new one was in service, which shows that overlaps work on this port.
-            self.service.overlapped.extend(now.port.filter(|_| now.warm));
+            self.service.overlapped.extend(reported.port.filter(|_| reported.warm));
         } else if let Some(change) = &mut self.host_mut(host)?.change {
-            change.ran_twice |= now.warm && !change.order.replaces();
+            change.ran_twice |= reported.warm && !change.order.replaces();
         }
-        if before.port != now.port {
+        if before.port != reported.port {
             // The grant's order was based on the previous port.
             self.revoke(host);
         }
-        if before.retiring != now.retiring {
-            let kind = match (before.retiring, now.retiring.clone()) {
+        if before.retiring != reported.retiring {
+            let kind = match (before.retiring, reported.retiring.clone()) {
                 (_, Some(release)) => Some(EventKind::Retiring { release }),
                 // If this release is the change's target, it may have rejoined the balancer rather than stopped.
-                (gone, None) => gone
-                    .filter(|gone| wanted.as_ref() != Some(gone))
+                (retired, None) => retired
+                    .filter(|retired| wanted.as_ref() != Some(retired))
                     .map(|release| EventKind::Retired { release }),
             };
             kind.into_iter().for_each(|kind| self.emit(rollout, Some(host), kind));

@@ -1,7 +1,7 @@
 //! Decides which changes skip the wait for a slot, and which skip their soak.
 //!
-//! A host that changes *together* with others stays in service (P13), so it needs no budget. It still counts as out
-//! for every change that does take a host out of service, so P1 holds even if both of its releases fail.
+//! A host that changes *together* with others stays in service (P13), so it may exceed `max_unavailable`. It still
+//! counts as unavailable when another host asks to leave service, so P1 holds even if both of its releases fail.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::{
     policy::AfterCanary,
 };
 
-/// The shortcuts of one change. It has none below fleet level 5.
+/// The waits that one change may skip. It skips none below fleet level 5.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Pace {
@@ -28,7 +28,7 @@ pub struct Pace {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Soak {
-    /// The policy's or the release's, whichever is longer.
+    /// The policy's soak or the release's soak, whichever is longer.
     #[default]
     Full,
     Policy,
@@ -36,17 +36,18 @@ pub enum Soak {
 }
 
 impl Soak {
-    pub(in crate::fleet) fn length(self, of_policy: Duration, of_release: Duration) -> Duration {
+    pub(in crate::fleet) fn length(self, policy_soak: Duration, release_soak: Duration) -> Duration {
         match self {
-            Self::Full => of_policy.max(of_release),
-            Self::Policy => of_policy,
+            Self::Full => policy_soak.max(release_soak),
+            Self::Policy => policy_soak,
             Self::Skipped => Duration::ZERO,
         }
     }
 
-    /// The nodes behind a target group lag behind its API, and only the soak waits for them.
-    fn shortest(here: &HostService) -> Self {
-        if here.declaration.has_target_group() { Self::Policy } else { Self::Skipped }
+    /// The shortest safe soak. With a target group it cannot be skipped: the load balancer's nodes learn of a new
+    /// target later than its API reports, and only the soak covers that delay.
+    fn shortest(host_service: &HostService) -> Self {
+        if host_service.declaration.has_target_group() { Self::Policy } else { Self::Skipped }
     }
 }
 
@@ -60,16 +61,16 @@ impl Rollout {
 
 impl View<'_> {
     /// The pace of a host's change in the zero-based `wave`.
-    pub(crate) fn pace(&self, rollout: &Rollout, wave: u32, here: &HostService) -> Pace {
+    pub(crate) fn pace(&self, rollout: &Rollout, wave: u32, host_service: &HostService) -> Pace {
         let is_past_canary = !rollout.has_canary() || (wave > 0 && rollout.is_proven());
         let is_fast = self.changes_together() && is_past_canary;
         let together = is_fast
-            && here.availability == Availability::In
-            && here.change.is_none()
+            && host_service.availability == Availability::In
+            && host_service.change.is_none()
             && !rollout.tests_overlap()
-            && self.order(here, Some(rollout), rollout.target.as_ref()) == Order::Beside;
+            && self.order(host_service, Some(rollout), rollout.target.as_ref()) == Order::Beside;
         let soak = match (together || rollout.is_urgent(), is_fast) {
-            (true, _) => Soak::shortest(here),
+            (true, _) => Soak::shortest(host_service),
             (false, true) => Soak::Policy,
             (false, false) => Soak::Full,
         };
@@ -82,7 +83,7 @@ impl View<'_> {
 }
 
 impl ServiceContext<'_> {
-    /// Makes a rollback urgent. For a push, that applies to its undo.
+    /// Makes a rollback urgent. If `id` is a push, the rollback that undoes it will be urgent.
     pub(in crate::fleet) fn make_urgent(&mut self, id: RolloutId) -> Result<(), Refusal> {
         self.rollout_mut(id)?.urgent = true;
         self.touch();
@@ -90,11 +91,12 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
-    /// The old process has served throughout a second copy's failed start, so the second attempt need not wait for its soak.
+    /// Shortens the soak of the revert after a second copy has failed to start. The old process has served throughout,
+    /// so soaking it again would only delay the second attempt.
     pub(super) fn shorten_revert(&mut self, host: &HostId, failure: &Failure) -> Result<(), Refusal> {
-        let here = self.host(host)?;
-        let soak = Soak::shortest(here);
-        if self.view().may_fall_back(here)
+        let host_service = self.host(host)?;
+        let soak = Soak::shortest(host_service);
+        if self.view().may_fall_back(host_service)
             && failure.phase <= PhaseKind::Probing
             && let Some(change) = self.host_mut(host)?.change.as_mut().filter(|it| it.order == Order::Trial)
         {
@@ -103,16 +105,16 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
-    /// An urgent rollback does not wait for the soaks that are in progress either.
+    /// If the active rollout is an urgent rollback, shortens the soaks of the changes that are already in progress.
     pub(in crate::fleet) fn shorten_soaks(&mut self) {
         if !self.service.active().is_some_and(Rollout::is_urgent) {
             return;
         }
-        let changing = self.members().filter(|(_, here)| here.change.is_some());
+        let changing = self.members().filter(|(_, host_service)| host_service.change.is_some());
         for host in changing.map(|(host, _)| host.clone()).collect::<Vec<HostId>>() {
-            let Ok(here) = self.host_mut(&host) else { continue };
-            let soak = Soak::shortest(here);
-            if let Some(change) = &mut here.change {
+            let Ok(host_service) = self.host_mut(&host) else { continue };
+            let soak = Soak::shortest(host_service);
+            if let Some(change) = &mut host_service.change {
                 change.pace.soak = soak;
             }
         }

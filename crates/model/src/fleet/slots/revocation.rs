@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::{
     HostId, Release, RolloutId, ServiceName,
-    fleet::{Change, EventKind, LEVEL_4, PhaseKind, Purpose, Settled, context::ServiceContext},
+    fleet::{Change, ChangeOutcome, EventKind, LEVEL_4, PhaseKind, Purpose, context::ServiceContext},
 };
 
 impl ServiceContext<'_> {
@@ -13,8 +13,8 @@ impl ServiceContext<'_> {
         let stops = self.rollout(rollout).is_ok_and(|it| it.downtime.stopped);
         let unstarted: Vec<HostId> = self
             .members()
-            .filter(|(_, here)| {
-                here.change.as_ref().is_some_and(|change| {
+            .filter(|(_, host_service)| {
+                host_service.change.as_ref().is_some_and(|change| {
                     let is_stop = stops && change.is_stop();
                     change.phase == PhaseKind::Granted
                         && (is_stop || change.purpose.rollout() == Some(rollout))
@@ -36,17 +36,18 @@ impl ServiceContext<'_> {
                     .as_ref()
                     .is_some_and(|to| (&to.id, to.secrets) != (&completed.id, completed.secrets))
         };
-        let hosts = self
-            .members()
-            .filter(|(_, here)| LEVEL_4 <= self.level && here.change.as_ref().is_some_and(is_outdated));
+        let hosts = self.members().filter(|(_, host_service)| {
+            self.level >= LEVEL_4 && host_service.change.as_ref().is_some_and(is_outdated)
+        });
         for host in hosts.map(|(host, _)| host.clone()).collect::<Vec<_>>() {
             self.revoke(&host);
-            // An admitted host keeps its slot, and gets the new release under the next one.
+            // A host that was re-admitted after a drain keeps its slot. Clear its outdated target; a later grant gives
+            // it the new release.
             let change = self
                 .host_mut(&host)
                 .ok()
-                .filter(|here| here.excluded.is_none())
-                .and_then(|here| here.change.as_mut());
+                .filter(|host_service| host_service.excluded.is_none())
+                .and_then(|host_service| host_service.change.as_mut());
             if let Some(change) = change.filter(|change| change.phase == PhaseKind::Parked) {
                 change.to = None;
             }
@@ -55,8 +56,10 @@ impl ServiceContext<'_> {
 
     /// Revokes the host's grant, unless its change has started.
     pub(in crate::fleet) fn revoke(&mut self, host: &HostId) {
-        let Ok(here) = self.host_mut(host) else { return };
-        let Some(change) = here.change.take_if(|change| change.phase == PhaseKind::Granted) else { return };
+        let Ok(host_service) = self.host_mut(host) else { return };
+        let Some(change) = host_service.change.take_if(|change| change.phase == PhaseKind::Granted) else {
+            return;
+        };
         if change.purpose == Purpose::System {
             let _ = self.switch_to(&ServiceName::system(), |system| system.revoke(host));
         }
@@ -70,7 +73,7 @@ impl ServiceContext<'_> {
         self.emit(
             rollout,
             Some(host),
-            EventKind::HostSettled { release, end: Settled::Abandoned { reason } },
+            EventKind::HostSettled { release, end: ChangeOutcome::Abandoned { reason } },
         );
     }
 }

@@ -23,7 +23,10 @@ impl Host {
     /// The host's system change, if it holds the slots of all the host's services.
     #[must_use]
     pub fn system_change(&self) -> Option<&Change> {
-        self.system().filter(|here| here.system.as_ref().is_some_and(|it| it.has_services))?.change.as_ref()
+        self.system()
+            .filter(|host_service| host_service.system.as_ref().is_some_and(|it| it.has_services))?
+            .change
+            .as_ref()
     }
 }
 
@@ -34,7 +37,7 @@ impl HostService {
         self.system.as_ref().map(|system| &system.state)
     }
 
-    /// The host's verdict on a system release.
+    /// The host's report on whether it can install a system release.
     #[must_use]
     pub fn verdict(&self, release: &Release) -> Option<&Verdict> {
         self.system_state()?.verdicts.get(&release.id)
@@ -60,7 +63,7 @@ impl HostService {
 impl Service {
     /// The releases that were pushed after `release` last completed.
     fn releases_after(&self, release: &Release) -> BTreeSet<ReleaseId> {
-        let pushes = self.rollouts.values().rev().filter(|it| !it.goes_back());
+        let pushes = self.rollouts.values().rev().filter(|it| !it.is_rollback());
         pushes
             .take_while(|it| (it.target.as_ref(), it.outcome()) != (Some(release), Some(&Outcome::Completed)))
             .filter_map(|it| Some(it.target.as_ref()?.id.clone()))
@@ -74,10 +77,14 @@ impl Fleet {
     pub fn level_limit(&self) -> u32 {
         let name = ServiceName::system();
         let Some(system) = self.services.get(&name) else { return u32::MAX };
-        if system.active.is_some() || self.declaring(&name).any(|(_, here)| here.change.is_some()) {
+        if system.active.is_some()
+            || self.hosts_declaring(&name).any(|(_, host_service)| host_service.change.is_some())
+        {
             return self.level;
         }
-        let fallbacks = self.declaring(&name).filter_map(|(_, here)| here.system_state()?.fallback_level);
+        let fallbacks = self
+            .hosts_declaring(&name)
+            .filter_map(|(_, host_service)| host_service.system_state()?.fallback_level);
         fallbacks.min().unwrap_or(u32::MAX).max(system.allowed_level)
     }
 }

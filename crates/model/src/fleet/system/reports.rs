@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use crate::{
     Fence, HostId, RolloutId, ServiceName,
     fleet::{
-        Availability, Cause, Change, EventKind, Failure, Halt, Halting, Outcome, PartState, PhaseKind,
-        Refusal, Rejection, Rollout, RolloutPhase, Settled, View, context::ServiceContext,
+        Availability, Cause, Change, ChangeOutcome, EventKind, Failure, Halt, HaltedPhase, Outcome,
+        PartState, PhaseKind, Refusal, Rejection, Rollout, RolloutPhase, View, context::ServiceContext,
     },
     system::{End, Kind, SystemReport, SystemState},
 };
@@ -26,7 +26,7 @@ impl ServiceContext<'_> {
                 if let Some(change) = &self.host(host)?.change {
                     return Err(Refusal::HostNotFree {
                         host: host.clone(),
-                        state: change.phase.word().into(),
+                        state: change.phase.as_str().into(),
                     });
                 }
                 if self.host(host)?.system_state().is_some_and(|known| state.last_grant < known.last_grant) {
@@ -38,12 +38,12 @@ impl ServiceContext<'_> {
                 Ok(())
             }
             SystemReport::Begin { fence, silence_limit } => {
-                self.system_moved(host, *fence, PhaseKind::Draining, None)?;
+                self.system_phase_changed(host, *fence, PhaseKind::Draining, None)?;
                 self.host_mut(host)?.system.get_or_insert_default().silence_limit = *silence_limit;
                 Ok(())
             }
             SystemReport::Moved { fence, to, reason } => {
-                self.system_moved(host, *fence, *to, reason.as_ref())
+                self.system_phase_changed(host, *fence, *to, reason.as_ref())
             }
             SystemReport::Ended { fence, end, state, serving } => {
                 self.system_ended(host, *fence, end, state, serving)
@@ -53,19 +53,19 @@ impl ServiceContext<'_> {
 
     fn record_state(&mut self, host: &HostId, state: &SystemState) -> Result<(), Refusal> {
         let is_first = self.service.last_completed().is_none();
-        let here = self.host_mut(host)?;
-        here.system.get_or_insert_default().state = state.clone();
-        here.current.clone_from(&state.current);
-        (here.availability, here.out_reason) = (Availability::In, None);
-        // New hosts install the last completed system without waiting for each other.
-        here.counted |= is_first || here.current.is_some();
+        let host_service = self.host_mut(host)?;
+        host_service.system.get_or_insert_default().state = state.clone();
+        host_service.current.clone_from(&state.current);
+        (host_service.availability, host_service.out_reason) = (Availability::In, None);
+        // A new host does not count toward capacity yet, so several can install the last completed system at once.
+        host_service.counted |= is_first || host_service.current.is_some();
         state.verdicts.iter().try_for_each(|(release, verdict)| match verdict.problem() {
             Some(reason) => self.on_not_staged(host, release, reason),
             None => self.on_staged(host, release),
         })
     }
 
-    fn system_moved(
+    fn system_phase_changed(
         &mut self,
         host: &HostId,
         fence: Fence,
@@ -73,20 +73,21 @@ impl ServiceContext<'_> {
         reason: Option<&String>,
     ) -> Result<(), Refusal> {
         let change = self.change_of(host, fence)?;
-        let (from, rollout) = (change.phase, change.purpose.rollout());
+        let from = change.phase;
+        let rollout = change.purpose.rollout();
         if to < from || PhaseKind::Stuck < to {
             return Err(Refusal::Outdated {
-                assumed: format!("a phase before {}", to.word()),
-                actual: from.word().into(),
+                assumed: format!("a phase before {}", to.as_str()),
+                actual: from.as_str().into(),
             });
         }
         change.phase = to;
         self.on_host_begun(rollout.filter(|_| from == PhaseKind::Granted));
-        let here = self.host_mut(host)?;
-        (here.availability, here.out_reason) = (Availability::Out, reason.cloned());
-        self.move_services(host, to)?;
+        let host_service = self.host_mut(host)?;
+        (host_service.availability, host_service.out_reason) = (Availability::Out, reason.cloned());
+        self.set_service_phases(host, to)?;
         if from != to {
-            self.emit(rollout, Some(host), EventKind::HostMoved { from, to, reason: reason.cloned() });
+            self.emit(rollout, Some(host), EventKind::HostPhaseChanged { from, to, reason: reason.cloned() });
         }
         if from != to && to == PhaseKind::Stuck {
             self.halt_for_host(host, rollout, reason.map_or("", String::as_str));
@@ -107,34 +108,35 @@ impl ServiceContext<'_> {
         self.on_host_begun(change.purpose.rollout().filter(|_| has_applied));
         self.free_services(host, serving);
         self.record_state(host, state)?;
-        let (rollout, here) = (change.purpose.rollout(), self.host_mut(host)?);
-        let settled = match end {
+        let rollout = change.purpose.rollout();
+        let host_service = self.host_mut(host)?;
+        let outcome = match end {
             End::Changed => {
-                (here.abandoned, here.failed) = (0, None);
+                (host_service.abandoned, host_service.failed) = (0, None);
                 rollout.into_iter().for_each(|id| self.set_part(id, host, PartState::Changed));
                 self.retry_services(host)?;
-                Some(Settled::Changed)
+                Some(ChangeOutcome::Changed)
             }
-            End::Reverted => Some(Settled::Reverted),
+            End::Reverted => Some(ChangeOutcome::Reverted),
             End::Abandoned(reason) => {
-                (here.abandoned, here.abandoned_reason) =
-                    (here.abandoned.saturating_add(1), Some(reason.clone()));
-                Some(Settled::Abandoned { reason: reason.clone() })
+                (host_service.abandoned, host_service.abandoned_reason) =
+                    (host_service.abandoned.saturating_add(1), Some(reason.clone()));
+                Some(ChangeOutcome::Abandoned { reason: reason.clone() })
             }
             End::Failed(failure) => {
                 let release = change.to.as_ref().map(|release| release.id.clone());
-                here.failed = release.clone().map(|id| (id, failure.clone()));
+                host_service.failed = release.clone().map(|id| (id, failure.clone()));
                 self.emit(rollout, Some(host), EventKind::HostFailed { release, failure: failure.clone() });
-                (!state.damaged).then_some(Settled::Reverted)
+                (!state.damaged).then_some(ChangeOutcome::Reverted)
             }
         };
-        if let Some(end) = settled {
+        if let Some(end) = outcome {
             let release = state.current.as_ref().map(|release| release.id.clone());
             self.emit(rollout, Some(host), EventKind::HostSettled { release, end });
         }
         match end {
             End::Failed(failure) => self.trial_failed(host, &change, failure, state.damaged),
-            End::Abandoned(reason) if MAX_ATTEMPTS <= self.host(host)?.abandoned => {
+            End::Abandoned(reason) if self.host(host)?.abandoned >= MAX_ATTEMPTS => {
                 self.give_up_on(host, &change, reason)?;
             }
             _ => (),
@@ -147,12 +149,13 @@ impl ServiceContext<'_> {
     fn give_up_on(&mut self, host: &HostId, change: &Change, reason: &str) -> Result<(), Refusal> {
         let failure = Failure {
             phase: change.phase,
-            cause: Cause::Surroundings,
+            cause: Cause::Infrastructure,
             reason: reason.into(),
             tail: "".into(),
         };
-        let here = self.host_mut(host)?;
-        (here.abandoned, here.failed) = (0, change.to.as_ref().map(|release| (release.id.clone(), failure)));
+        let host_service = self.host_mut(host)?;
+        (host_service.abandoned, host_service.failed) =
+            (0, change.to.as_ref().map(|release| (release.id.clone(), failure)));
         self.halt_for_host(
             host,
             change.purpose.rollout(),
@@ -180,7 +183,8 @@ impl ServiceContext<'_> {
     /// Halts the active rollout for a host that needs an operator. A rollback continues without the host.
     fn halt_for_host(&mut self, host: &HostId, granted_by: Option<RolloutId>, reason: &str) {
         let Some(active) = self.service.active() else { return };
-        let (id, is_stuck) = (active.id, self.host(host).is_ok_and(|here| here.change.is_some()));
+        let id = active.id;
+        let is_stuck = self.host(host).is_ok_and(|host_service| host_service.change.is_some());
         let is_open = matches!(
             active.phase,
             RolloutPhase::Rolling | RolloutPhase::Halted { why: Halt::Trial { .. }, .. }
@@ -190,7 +194,11 @@ impl ServiceContext<'_> {
                 self.set_part(id, host, PartState::Failed);
             }
         } else if is_open && granted_by.is_some() {
-            self.halt(id, Halting::Rolling, Halt::Trial { host: host.clone(), reason: reason.to_owned() });
+            self.halt(
+                id,
+                HaltedPhase::Rolling,
+                Halt::Trial { host: host.clone(), reason: reason.to_owned() },
+            );
         }
     }
 
@@ -203,7 +211,7 @@ impl ServiceContext<'_> {
     ) -> Result<(), Refusal> {
         let failure = Failure {
             phase: PhaseKind::Granted,
-            cause: Cause::Surroundings,
+            cause: Cause::Infrastructure,
             reason: reason.into(),
             tail: "".into(),
         };
@@ -213,7 +221,7 @@ impl ServiceContext<'_> {
     }
 
     /// P18: stops the rollout after a host was lost on trial, because the system might make every other host unreachable too.
-    pub(in crate::fleet) fn lost_on_trial(&mut self, host: &HostId, rollout: RolloutId) {
+    pub(in crate::fleet) fn on_host_lost_in_trial(&mut self, host: &HostId, rollout: RolloutId) {
         if self.rollout(rollout).is_ok_and(|it| it.is_undo()) {
             // Prevent the remaining hosts from converging on the suspect system.
             self.service.mixed = true;
@@ -232,8 +240,8 @@ impl View<'_> {
     /// Whether this is the first rollout with `bin/apply`, so that there is no previous script to roll back with.
     pub(in crate::fleet) fn lacks_previous_apply(&self, rollout: &Rollout) -> bool {
         rollout.before.is_none()
-            && self
-                .members(&rollout.service)
-                .any(|(_, here)| here.system_state().is_some_and(|state| state.kind == Kind::Script))
+            && self.members(&rollout.service).any(|(_, host_service)| {
+                host_service.system_state().is_some_and(|state| state.kind == Kind::Script)
+            })
     }
 }

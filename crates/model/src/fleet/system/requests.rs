@@ -73,8 +73,8 @@ impl ServiceContext<'_> {
         self.check_idle()?;
         let level = self.hosts.values().filter(|host| host.departed.is_none()).map(|host| host.level).min();
         self.service.allowed_level = level.unwrap_or_default();
-        let what = format!("allow fleet level {}", self.service.allowed_level);
-        self.emit(None, None, EventKind::Asked { what, by: by.clone() });
+        let action = format!("allow fleet level {}", self.service.allowed_level);
+        self.emit(None, None, EventKind::OperatorAction { action, by: by.clone() });
         Ok(Reply::Done)
     }
 }

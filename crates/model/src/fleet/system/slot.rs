@@ -45,55 +45,58 @@ impl ServiceContext<'_> {
         to: Option<Release>,
     ) -> Result<(), Refusal> {
         let rollout = purpose.rollout().and_then(|id| self.rollout(id).ok());
-        let (reboot, rolls_back) =
-            (rollout.and_then(|it| it.reboot), rollout.is_some_and(Rollout::goes_back));
-        let has_services = !self.host(host)?.keeps_system(to.as_ref(), rolls_back);
-        if has_services {
+        let reboot = rollout.and_then(|it| it.reboot);
+        let rolls_back = rollout.is_some_and(Rollout::is_rollback);
+        let needs_service_slots = !self.host(host)?.keeps_system(to.as_ref(), rolls_back);
+        if needs_service_slots {
             self.for_services(host, |service| service.check_joins_host_slot(host))?;
             self.for_services(host, |service| service.join_host_slot(host))?;
         }
-        let here = self.host(host)?;
-        let index = to.as_ref().filter(|to| rolls_back && here.verdict(to) == Some(&Verdict::Unnamed));
-        let undone = index.map(|index| self.service.releases_after(index)).unwrap_or_default();
-        let here = self.host_mut(host)?;
-        let system = here.system.get_or_insert_default();
+        let host_service = self.host(host)?;
+        let unnamed_target =
+            to.as_ref().filter(|to| rolls_back && host_service.verdict(to) == Some(&Verdict::Unnamed));
+        let undone = unnamed_target.map(|target| self.service.releases_after(target)).unwrap_or_default();
+        let host_service = self.host_mut(host)?;
+        let system = host_service.system.get_or_insert_default();
         system.undone = undone;
-        (system.has_services, system.reboot, system.rolls_back) = (has_services, reboot, rolls_back);
-        let to = if reboot.is_some() { here.current.clone() } else { to };
+        (system.has_services, system.reboot, system.rolls_back) = (needs_service_slots, reboot, rolls_back);
+        let to = if reboot.is_some() { host_service.current.clone() } else { to };
         self.record_slot(host, purpose, to)
     }
 
     fn check_joins_host_slot(&self, host: &HostId) -> Result<(), Refusal> {
-        let here = self.host(host)?;
-        if here.is_busy(host, self.service) {
+        let host_service = self.host(host)?;
+        if host_service.is_busy(host, self.service) {
             return Err(Refusal::HostNotFree {
                 host: host.clone(),
                 state: format!("busy with {}", self.name),
             });
         }
         // A drained service has its slot already.
-        if here.change.is_some() { Ok(()) } else { self.check_budget(host, self.max_unavailable()) }
+        if host_service.change.is_some() { Ok(()) } else { self.check_budget(host, self.max_unavailable()) }
     }
 
     fn join_host_slot(&mut self, host: &HostId) -> Result<(), Refusal> {
         self.touch();
-        let here = self.host(host)?;
-        if here.change.is_some() {
+        let host_service = self.host(host)?;
+        if host_service.change.is_some() {
             Ok(())
         } else {
-            self.record_slot(host, Purpose::System, here.current.clone())
+            self.record_slot(host, Purpose::System, host_service.current.clone())
         }
     }
 
     /// Updates the phase of the host's service slots to follow its system change.
-    pub(super) fn move_services(&mut self, host: &HostId, phase: PhaseKind) -> Result<(), Refusal> {
+    pub(super) fn set_service_phases(&mut self, host: &HostId, phase: PhaseKind) -> Result<(), Refusal> {
         self.for_services(host, |service| {
             service.touch();
-            let here = service.host_mut(host)?;
-            if let Some(change) = here.change.as_mut().filter(|change| change.purpose == Purpose::System) {
+            let host_service = service.host_mut(host)?;
+            if let Some(change) =
+                host_service.change.as_mut().filter(|change| change.purpose == Purpose::System)
+            {
                 // Never mark this slot as stuck, because a stuck slot can be replaced.
                 change.phase = phase.min(PhaseKind::Reverting);
-                (here.availability, here.out_reason) =
+                (host_service.availability, host_service.out_reason) =
                     (Availability::Out, Some("its system is changing".into()));
             }
             Ok(())
@@ -123,9 +126,9 @@ impl ServiceContext<'_> {
     /// Lets services that never started on the host try again, because the previous system may have been the cause.
     pub(super) fn retry_services(&mut self, host: &HostId) -> Result<(), Refusal> {
         self.for_services(host, |service| {
-            let here = service.host_mut(host)?;
-            if here.current.is_none() {
-                here.failed = None;
+            let host_service = service.host_mut(host)?;
+            if host_service.current.is_none() {
+                host_service.failed = None;
             }
             Ok(())
         })

@@ -12,18 +12,18 @@ fn admit_during_rollback_skips_the_aborted_release() {
     fixture.drain(1);
     fixture.grant(2).unwrap();
     fixture.begin_change(2);
-    fixture.ask(Request::Abort { leave: false });
+    fixture.submit(Request::Abort { leave: false });
     assert!(fixture.service().quarantine.is_empty(), "an abort quarantines nothing");
-    assert_eq!(fixture.ask(Request::Admit { host: h(1) }), Reply::Done);
+    assert_eq!(fixture.submit(Request::Admit { host: h(1) }), Reply::Done);
     assert_eq!(fixture.host_service(1).change.as_ref().unwrap().to, None);
 }
 
 #[test]
 fn admit_cancels_an_unstarted_drain() {
     let mut fixture = Fixture::serving(2);
-    fixture.ask(Request::Drain { host: h(1) });
+    fixture.submit(Request::Drain { host: h(1) });
     fixture.step(Step::Park { host: h(1) }).unwrap();
-    fixture.ask(Request::Admit { host: h(1) });
+    fixture.submit(Request::Admit { host: h(1) });
     assert_eq!(
         (&fixture.host_service(1).change, fixture.host_service(1).availability),
         (&None, Availability::In)
@@ -41,13 +41,13 @@ fn readmitted_host_joins_the_rollback() {
         fixture.start_wave(&[1, 2, 3]);
         fixture.grant(1).unwrap();
         fixture.finish_change(1);
-        fixture.ask(take_out);
+        fixture.submit(take_out);
         fixture.grant(2).unwrap();
         fixture.begin_change(2);
         fixture.report_failed(2);
         let rollback = fixture.active();
         assert!(!fixture.rollout(rollback).parts.contains_key(&h(1)), "an operator took h1 out");
-        assert_eq!(fixture.ask(put_back), Reply::Done);
+        assert_eq!(fixture.submit(put_back), Reply::Done);
         assert_eq!(fixture.part(rollback, 1), PartState::Pending, "h1 serves the failed release");
         fixture.report_reverted(2);
         assert!(fixture.step(Step::Complete { rollout: rollback }).is_err(), "h1 is not back yet");
@@ -70,7 +70,7 @@ fn admit_does_not_start_a_quarantined_release() {
     fixture.begin_change(2);
     fixture.report_failed(2);
     assert!(fixture.service().quarantine.contains_key(&id("b")));
-    assert_eq!(fixture.ask(Request::Admit { host: h(1) }), Reply::Done);
+    assert_eq!(fixture.submit(Request::Admit { host: h(1) }), Reply::Done);
     let change = fixture.fleet.assignment(&h(1)).services[&web()].change.clone().unwrap();
     assert_eq!((change.to, change.park), (None, false), "a failed release must not start");
     fixture.finish_change(1);
@@ -81,7 +81,7 @@ fn admit_does_not_start_a_quarantined_release() {
     assert!(fixture.host_service(1).counted, "h1 should still count toward capacity");
 }
 
-/// `h1` and `h2` have started changing to `b`, which fails on `h2`.
+/// `h1` and `h2` have started changing to `b`.
 fn both_changing() -> Fixture {
     let mut fixture = Fixture::serving_with(3, policy(2));
     fixture.push_and_stage("b");
@@ -98,15 +98,15 @@ fn host_included_mid_change_joins_the_rollback() {
     for excluded_during in [false, true] {
         let mut fixture = both_changing();
         if !excluded_during {
-            fixture.ask(Request::Exclude { host: h(1) });
+            fixture.submit(Request::Exclude { host: h(1) });
         }
         fixture.report_failed(2);
         fixture.report_reverted(2);
         let rollback = fixture.active();
         if excluded_during {
-            fixture.ask(Request::Exclude { host: h(1) });
+            fixture.submit(Request::Exclude { host: h(1) });
         }
-        fixture.ask(Request::Include { host: h(1) });
+        fixture.submit(Request::Include { host: h(1) });
         assert_eq!(fixture.part(rollback, 1), PartState::Pending, "excluded during: {excluded_during}");
         // The host finished its change before it received the request to revert.
         fixture.finish_change(1);
@@ -123,9 +123,9 @@ fn repeated_include_keeps_the_rollback_turn() {
     fixture.report_failed(2);
     let rollback = fixture.active();
     fixture.start_wave(&[1]);
-    fixture.ask(Request::Include { host: h(1) });
+    fixture.submit(Request::Include { host: h(1) });
     assert_eq!(fixture.grant(1), Ok(()));
-    fixture.ask(Request::Include { host: h(1) });
+    fixture.submit(Request::Include { host: h(1) });
     assert_eq!(fixture.part(rollback, 1), PartState::Changing);
 }
 
@@ -138,12 +138,12 @@ fn exclude_then_include_continues_the_rollback_turn() {
         fixture.start_wave(&[1]);
         fixture.grant(1).unwrap();
         fixture.finish_change(1);
-        fixture.ask(Request::Abort { leave: false });
+        fixture.submit(Request::Abort { leave: false });
         fixture.start_wave(&[1]);
         fixture.grant(1).unwrap();
         fixture.begin_change(1);
-        fixture.ask(Request::Exclude { host: h(1) });
-        fixture.ask(Request::Include { host: h(1) });
+        fixture.submit(Request::Exclude { host: h(1) });
+        fixture.submit(Request::Include { host: h(1) });
         assert_eq!(fixture.part(fixture.active(), 1), expected, "level {}", fixture.fleet.level);
         fixture.finish_change(1);
         fixture.finish_rollout();
@@ -154,8 +154,8 @@ fn exclude_then_include_continues_the_rollback_turn() {
 fn admitted_host_does_not_rejoin_a_push() {
     let mut fixture = Fixture::serving(3);
     let rollout = fixture.push_and_stage("b");
-    fixture.ask(Request::Drain { host: h(3) });
-    fixture.ask(Request::Admit { host: h(3) });
+    fixture.submit(Request::Drain { host: h(3) });
+    fixture.submit(Request::Admit { host: h(3) });
     assert_eq!(
         fixture.part(rollout, 3),
         PartState::Dropped,
@@ -166,7 +166,7 @@ fn admitted_host_does_not_rejoin_a_push() {
 #[test]
 fn host_admitted_without_a_release_gets_another_turn() {
     let mut fixture = Fixture::serving_with(2, Policy { on_failure: OnFailure::Pause, ..policy(2) });
-    fixture.apply(Act::RaiseLevel { level: SUPPORTED_LEVEL });
+    fixture.apply(Mutation::RaiseLevel { level: SUPPORTED_LEVEL });
     let rollout = fixture.push_and_stage("b");
     fixture.start_wave(&[1, 2]);
     fixture.grant(1).unwrap();
@@ -175,20 +175,20 @@ fn host_admitted_without_a_release_gets_another_turn() {
     fixture.grant(2).unwrap();
     fixture.begin_change(2);
     fixture.report_failed(2);
-    fixture.ask(Request::Admit { host: h(1) });
+    fixture.submit(Request::Admit { host: h(1) });
     fixture.finish_change(1);
     assert_eq!((fixture.host_service(1).current_id(), fixture.part(rollout, 1)), (None, PartState::Pending));
 }
 
-/// `h1` was drained on `a`, and admitted. It has not reported its restart when `b` completes without it.
+/// `h1` was drained while it ran `a`, and was then admitted. Before it reports its restart, `b` completes on `h2`.
 fn admitted_and_overtaken() -> Fixture {
     let mut fixture = Fixture::at_newest_level(2);
-    fixture.ask(Request::SetPolicy { policy: policy(2) });
+    fixture.submit(Request::SetPolicy { policy: policy(2) });
     fixture.drain(1);
-    fixture.ask(Request::Admit { host: h(1) });
-    fixture.ask(Request::Exclude { host: h(1) });
+    fixture.submit(Request::Admit { host: h(1) });
+    fixture.submit(Request::Exclude { host: h(1) });
     fixture.push_and_stage("b");
-    fixture.ask(Request::Include { host: h(1) });
+    fixture.submit(Request::Include { host: h(1) });
     fixture.finish_rollout();
     fixture
 }

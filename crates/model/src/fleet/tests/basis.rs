@@ -7,8 +7,12 @@ impl Fixture {
         Basis { revision: self.fleet.revision, active: self.service().active }
     }
 
-    fn ask_with_basis(&mut self, basis: Basis, request: Request) -> Reply {
-        self.apply(Act::Ask { service: web(), by: Operator { basis: Some(basis), ..by("alarm") }, request })
+    fn submit_with_basis(&mut self, basis: Basis, request: Request) -> Reply {
+        self.apply(Mutation::Request {
+            service: web(),
+            by: Operator { basis: Some(basis), ..by("alarm") },
+            request,
+        })
     }
 }
 
@@ -17,12 +21,12 @@ fn second_rollback_with_the_same_basis_is_refused() {
     let mut fixture = Fixture::at_newest_level(2);
     fixture.deploy("b");
     let basis = fixture.basis();
-    let Reply::Accepted(first) = fixture.ask_with_basis(basis, Request::Rollback) else {
+    let Reply::Accepted(first) = fixture.submit_with_basis(basis, Request::Rollback) else {
         panic!("not accepted")
     };
-    assert_refused(&fixture.ask_with_basis(basis, Request::Rollback), "outdated");
-    assert_refused(&fixture.ask_with_basis(basis, Request::Abort { leave: false }), "outdated");
-    assert_eq!(fixture.ask(Request::Rollback), Reply::Joined(first), "a caller without a basis joins it");
+    assert_refused(&fixture.submit_with_basis(basis, Request::Rollback), "outdated");
+    assert_refused(&fixture.submit_with_basis(basis, Request::Abort { leave: false }), "outdated");
+    assert_eq!(fixture.submit(Request::Rollback), Reply::Joined(first), "a caller without a basis joins it");
     assert_eq!(fixture.rollout(first).by.basis, None);
 }
 
@@ -32,7 +36,7 @@ fn basis_is_valid_until_the_rollout_ends() {
     fixture.push_and_stage("b");
     let basis = fixture.basis();
     fixture.start_wave(&[1]);
-    assert_eq!(fixture.ask_with_basis(basis, Request::Pause), Reply::Done);
-    fixture.ask(Request::Abort { leave: true });
-    assert_refused(&fixture.ask_with_basis(basis, Request::Rollback), "outdated");
+    assert_eq!(fixture.submit_with_basis(basis, Request::Pause), Reply::Done);
+    fixture.submit(Request::Abort { leave: true });
+    assert_refused(&fixture.submit_with_basis(basis, Request::Rollback), "outdated");
 }

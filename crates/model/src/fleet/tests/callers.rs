@@ -3,16 +3,16 @@
 use super::*;
 
 fn caller() -> Caller {
-    Caller::at([10, 0, 0, 9].into())
+    Caller::from_address([10, 0, 0, 9].into())
 }
 
 /// Pauses a rollout at this fleet level, and returns the recorded caller.
 fn recorded_caller(level: u32) -> (Option<Caller>, String) {
     let mut fixture = Fixture::serving(2);
-    fixture.apply(Act::RaiseLevel { level });
+    fixture.apply(Mutation::RaiseLevel { level });
     fixture.push("b");
     let by = Operator { caller: Some(Box::new(caller())), ..by("too fast") };
-    fixture.apply(Act::Ask { service: web(), by, request: Request::Pause });
+    fixture.apply(Mutation::Request { service: web(), by, request: Request::Pause });
     let paused = fixture.service().active().unwrap().paused.clone().unwrap();
     (paused.caller.map(|caller| *caller), fixture.fleet.events.back().unwrap().kind.to_string())
 }
@@ -27,32 +27,40 @@ fn caller_is_recorded_from_level_2() {
 fn follower_proposes_only_for_itself_or_named_callers() {
     let mut fixture = Fixture::serving(2);
     let service = web();
-    let pause = |by| Act::Ask { service: service.clone(), by, request: Request::Pause };
-    let report =
-        |host| Act::Report { host, service: service.clone(), report: Report::Staged { release: id("b") } };
+    let pause = |by| Mutation::Request { service: service.clone(), by, request: Request::Pause };
+    let report = |host| Mutation::Report {
+        host,
+        service: service.clone(),
+        report: Report::Staged { release: id("b") },
+    };
     let table = [
-        (Act::Enrol(enrolment(1, "state-1")), true),
-        (Act::Enrol(enrolment(2, "state-2")), false),
+        (Mutation::Enrol(enrolment(1, "state-1")), true),
+        (Mutation::Enrol(enrolment(2, "state-2")), false),
         (report(h(1)), true),
         (report(h(2)), false),
         (pause(by("")), false),
         (pause(by("")).with_default_caller(caller), true),
-        (Act::Depart { host: h(2), evidence: Evidence::Removed(by("gone")) }, false),
+        (Mutation::Depart { host: h(2), evidence: Evidence::Removed(by("gone")) }, false),
         (
-            Act::Depart { host: h(2), evidence: Evidence::Removed(by("gone")) }.with_default_caller(caller),
+            Mutation::Depart { host: h(2), evidence: Evidence::Removed(by("gone")) }
+                .with_default_caller(caller),
             true,
         ),
-        (Act::Depart { host: h(2), evidence: Evidence::Terminated }, false),
-        (Act::Silent { host: h(2) }, false),
-        (Act::Plan { service: service.clone(), planned_at: Revision(1), steps: Vec::new() }, false),
+        (Mutation::Depart { host: h(2), evidence: Evidence::Terminated }, false),
+        (Mutation::MarkSilent { host: h(2) }, false),
+        (Mutation::Plan { service: service.clone(), planned_at: Revision(1), steps: Vec::new() }, false),
     ];
     for level in [1, 2] {
-        fixture.apply(Act::RaiseLevel { level });
-        for (act, expected) in &table {
-            let command =
-                Command { proposer: "h1/run".into(), sequence: 1, at: WallTime(1), act: act.clone() };
+        fixture.apply(Mutation::RaiseLevel { level });
+        for (mutation, expected) in &table {
+            let command = Command {
+                proposer: "h1/run".into(),
+                sequence: 1,
+                at: WallTime(1),
+                mutation: mutation.clone(),
+            };
             let is_allowed = fixture.fleet.check_proposer(&command).is_ok();
-            assert_eq!(is_allowed, *expected || level == 1, "{act:?} at level {level}");
+            assert_eq!(is_allowed, *expected || level == 1, "{mutation:?} at level {level}");
         }
     }
 }

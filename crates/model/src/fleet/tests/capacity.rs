@@ -14,7 +14,7 @@ fn rolling(hosts: u32, limit: u32) -> Fixture {
 
 fn describe_hosts(fleet: &Fleet) -> Vec<String> {
     let name = web();
-    let out = fleet.declaring(&name).map(|(host, host_service)| {
+    let out = fleet.hosts_declaring(&name).map(|(host, host_service)| {
         format!(
             "{host} {} counts={} change={}",
             host_service.availability,
@@ -30,13 +30,13 @@ fn unavailable_hosts_count_against_the_budget() {
     type Prepare = fn(&mut Fixture);
     let table: &[(&str, Prepare, Option<&str>)] = &[
         ("all serve", |_| (), None),
-        ("one is out", |fixture| drop(fixture.report_out(2, Cause::Surroundings)), Some("budget")),
+        ("one is out", |fixture| drop(fixture.report_out(2, Cause::Infrastructure)), Some("budget")),
         ("one is silent", |fixture| drop(fixture.mark_silent(2)), Some("budget")),
         ("one is granted", |fixture| fixture.grant(2).unwrap(), Some("no free slot")),
-        ("one is excluded while out", excluded, None),
+        ("one is excluded while out", exclude_unhealthy_host, None),
         ("one was never in service", |fixture| drop(fixture.enrol(4)), None),
         ("one is gone", |fixture| drop(fixture.terminate(2)), None),
-        ("the host is out itself", |fixture| drop(fixture.report_out(1, Cause::Surroundings)), None),
+        ("the host is out itself", |fixture| drop(fixture.report_out(1, Cause::Infrastructure)), None),
         ("the host is silent itself", |fixture| drop(fixture.mark_silent(1)), None),
         ("both are out", both_out, None),
         ("both are silent", both_silent, Some("budget")),
@@ -45,19 +45,19 @@ fn unavailable_hosts_count_against_the_budget() {
         let mut fixture = rolling(3, 1);
         prepare(&mut fixture);
         let result = fixture.grant(1);
-        let actual = result.as_ref().err().map(Refusal::word);
+        let actual = result.as_ref().err().map(Refusal::label);
         assert_eq!(actual, *expected, "{case}: {:?}", describe_hosts(&fixture.fleet));
     }
 }
 
-fn excluded(fixture: &mut Fixture) {
-    fixture.report_out(2, Cause::Surroundings);
-    fixture.ask(Request::Exclude { host: h(2) });
+fn exclude_unhealthy_host(fixture: &mut Fixture) {
+    fixture.report_out(2, Cause::Infrastructure);
+    fixture.submit(Request::Exclude { host: h(2) });
 }
 
 fn both_out(fixture: &mut Fixture) {
-    fixture.report_out(1, Cause::Surroundings);
-    fixture.report_out(2, Cause::Surroundings);
+    fixture.report_out(1, Cause::Infrastructure);
+    fixture.report_out(2, Cause::Infrastructure);
 }
 
 fn both_silent(fixture: &mut Fixture) {
@@ -68,8 +68,8 @@ fn both_silent(fixture: &mut Fixture) {
 #[test]
 fn unhealthy_host_takes_a_slot_but_no_budget() {
     let mut fixture = rolling(3, 1);
-    fixture.report_out(1, Cause::Surroundings);
-    fixture.report_out(2, Cause::Surroundings);
+    fixture.report_out(1, Cause::Infrastructure);
+    fixture.report_out(2, Cause::Infrastructure);
     assert_eq!(fixture.grant(1), Ok(()));
     assert_step_refused(&fixture.grant(2), "no free slot");
     assert_step_refused(&fixture.grant(3), "no free slot");
@@ -107,9 +107,9 @@ fn terminating_host_drains_without_a_free_slot() {
     let mut fixture = rolling(3, 1);
     fixture.grant(1).unwrap();
     fixture.begin_change(1);
-    let notice = Notice { taker: Initiator::Group, reason: "it ends".into() };
+    let notice = Notice { initiator: Initiator::Group, reason: "it ends".into() };
     for (service, by, request) in requests(Some(&notice), &h(2), &fixture.fleet.assignment(&h(2))) {
-        assert_eq!(fixture.apply(Act::Ask { service, by, request }), Reply::Done);
+        assert_eq!(fixture.apply(Mutation::Request { service, by, request }), Reply::Done);
     }
     assert_eq!(fixture.step(Step::Park { host: h(2) }), Ok(()));
     assert_eq!(
@@ -122,8 +122,8 @@ fn terminating_host_drains_without_a_free_slot() {
 #[test]
 fn included_host_counts_again() {
     let mut fixture = rolling(3, 1);
-    excluded(&mut fixture);
-    fixture.ask(Request::Include { host: h(2) });
+    exclude_unhealthy_host(&mut fixture);
+    fixture.submit(Request::Include { host: h(2) });
     assert_step_refused(&fixture.grant(1), "budget");
 }
 
@@ -132,7 +132,7 @@ fn host_with_a_broken_slot_still_counts_as_out() {
     let mut fixture = rolling(3, 1);
     fixture.grant(1).unwrap();
     fixture.begin_change(1);
-    assert_eq!(fixture.ask(Request::BreakSlot { host: h(1) }), Reply::Done);
+    assert_eq!(fixture.submit(Request::BreakSlot { host: h(1) }), Reply::Done);
     assert_step_refused(&fixture.grant(2), "budget");
     assert_eq!(fixture.grant(1), Ok(()), "it is out, and may be repaired");
 }
@@ -147,13 +147,13 @@ fn rollback_has_own_slots_but_shares_the_budget() {
         fixture.grant(host).unwrap();
         fixture.finish_change(host);
     }
-    fixture.report_out(1, Cause::Surroundings);
-    fixture.ask(Request::Abort { leave: false });
+    fixture.report_out(1, Cause::Infrastructure);
+    fixture.submit(Request::Abort { leave: false });
     fixture.start_wave(&[1, 2, 3]);
-    assert_eq!(fixture.grant(1), Ok(()), "out already");
+    assert_eq!(fixture.grant(1), Ok(()), "h1 is already out, and needs no budget");
     assert_eq!(fixture.grant(2), Ok(()));
     assert_step_refused(&fixture.grant(3), "budget");
-    fixture.report_out(3, Cause::Surroundings);
+    fixture.report_out(3, Cause::Infrastructure);
     assert_eq!(fixture.host_service(2).change, None, "h2 has not begun, and one more is out now");
-    assert_eq!(fixture.grant(3), Ok(()), "the third slot");
+    assert_eq!(fixture.grant(3), Ok(()), "h3 is already out, and the rollback has a free slot");
 }

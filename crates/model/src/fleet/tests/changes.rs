@@ -22,12 +22,12 @@ fn only_valid_phase_transitions_are_accepted() {
             let mut fixture = granted();
             fixture.report_phases(1, &phases[..=at]);
             let fence = fixture.fence(1);
-            let reply = fixture.report(1, Report::Moved { fence, from, to, reason: None });
+            let reply = fixture.report(1, Report::PhaseChanged { fence, from, to, reason: None });
             let is_next = phases.get(at + 1) == Some(&to);
             let skips = matches!((from, to), (Starting | Probing, Soaking));
-            let back = to == Reverting || (from, to) == (Draining, Aborting);
-            let again = (from, to) == (Draining, Draining);
-            let is_valid = is_next || skips || back || again;
+            let is_revert = to == Reverting || (from, to) == (Draining, Aborting);
+            let is_repeat = (from, to) == (Draining, Draining);
+            let is_valid = is_next || skips || is_revert || is_repeat;
             assert_eq!(reply == Reply::Done, is_valid, "{from} to {to}: {reply:?}");
         }
     }
@@ -37,7 +37,7 @@ fn only_valid_phase_transitions_are_accepted() {
 fn change_starts_once_and_only_with_its_grant() {
     let mut fixture = granted();
     let fence = fixture.fence(1);
-    let moved = |fence, from, to| Report::Moved { fence, from, to, reason: None };
+    let moved = |fence, from, to| Report::PhaseChanged { fence, from, to, reason: None };
     let older = Fence { revision: Revision(1), ..fence };
     assert_refused(&fixture.report(1, moved(older, Granted, Draining)), "outdated");
     assert_refused(&fixture.report(1, moved(fence, Granted, Stopping)), "outdated");
@@ -70,7 +70,7 @@ fn infrastructure_failure_gives_the_host_another_turn() {
     let rollout = fixture.active();
     let fence = fixture.fence(1);
     fixture.begin_change(1);
-    fixture.report(1, Report::Failed { fence, failure: failure(Cause::Surroundings) });
+    fixture.report(1, Report::Failed { fence, failure: failure(Cause::Infrastructure) });
     assert_eq!(fixture.part(rollout, 1), PartState::Changing);
     fixture.report_reverted(1);
     assert_eq!(fixture.part(rollout, 1), PartState::Pending);
@@ -104,7 +104,7 @@ fn abandoned_drain_keeps_the_host_in_service() {
 #[test]
 fn declined_grant_keeps_the_availability() {
     let mut fixture = granted();
-    fixture.report_out(1, Cause::Surroundings);
+    fixture.report_out(1, Cause::Infrastructure);
     let fence = fixture.fence(1);
     assert_eq!(fixture.report(1, Report::Abandoned { fence, reason: "not staged".into() }), Reply::Done);
     assert_eq!(fixture.host_service(1).availability, Availability::Out, "declining does not restore service");
@@ -119,8 +119,8 @@ fn repeated_failure_report_counts_once() {
     fixture.begin_change(1);
     fixture.report_failed(1);
     let fence = fixture.fence(1);
-    let again = Report::Failed { fence, failure: failure(Cause::Release) };
-    assert_refused(&fixture.report(1, again), "outdated");
+    let repeated = Report::Failed { fence, failure: failure(Cause::Release) };
+    assert_refused(&fixture.report(1, repeated), "outdated");
     assert_eq!(fixture.rollout(rollout).failures.len(), 1);
     assert_eq!(fixture.rollout(rollout).phase, RolloutPhase::Rolling);
 }
@@ -153,13 +153,13 @@ fn stuck_host_keeps_its_slot_until_it_recovers() {
 #[test]
 fn stuck_after_infrastructure_failure_holds_rollout() {
     // The previous release may fail too, which must not count against the new one.
-    for back in [Cause::Surroundings, Cause::Release] {
+    for revert_cause in [Cause::Infrastructure, Cause::Release] {
         let mut fixture = granted();
         let rollout = fixture.active();
         let fence = fixture.fence(1);
         fixture.begin_change(1);
-        fixture.report(1, Report::Failed { fence, failure: failure(Cause::Surroundings) });
-        fixture.report_stuck(1, back);
+        fixture.report(1, Report::Failed { fence, failure: failure(Cause::Infrastructure) });
+        fixture.report_stuck(1, revert_cause);
         assert_eq!(fixture.part(rollout, 1), PartState::Changing);
         assert!(fixture.service().quarantine.is_empty());
         assert!(fixture.rollout(rollout).failures.is_empty());
@@ -171,7 +171,7 @@ fn stuck_after_infrastructure_failure_holds_rollout() {
 fn maintenance_takes_slot_until_host_is_admitted() {
     let mut fixture = Fixture::serving(2);
     assert_step_refused(&fixture.step(Step::Park { host: h(1) }), "not now");
-    fixture.ask(Request::Drain { host: h(1) });
+    fixture.submit(Request::Drain { host: h(1) });
     assert_eq!(fixture.step(Step::Park { host: h(1) }), Ok(()));
     let fence = fixture.fence(1);
     assert_refused(&fixture.report(1, Report::Parked { fence }), "outdated");
@@ -179,9 +179,9 @@ fn maintenance_takes_slot_until_host_is_admitted() {
     assert_eq!(fixture.report(1, Report::Parked { fence }), Reply::Done);
     let change = fixture.host_service(1).change.clone().unwrap();
     assert_eq!((change.phase, change.purpose), (Parked, Purpose::Park));
-    fixture.ask(Request::Drain { host: h(2) });
+    fixture.submit(Request::Drain { host: h(2) });
     assert_step_refused(&fixture.step(Step::Park { host: h(2) }), "no free slot");
-    assert_eq!(fixture.ask(Request::Admit { host: h(1) }), Reply::Done);
+    assert_eq!(fixture.submit(Request::Admit { host: h(1) }), Reply::Done);
     assert!(!fixture.fleet.assignment(&h(1)).services[&web()].change.as_ref().unwrap().park);
     fixture.report_phases(1, &[Starting, Probing, Joining, Soaking]);
     fixture.finish_change(1);
@@ -199,11 +199,11 @@ fn emptied_host_counts_once_a_release_has_completed() {
     fixture.start_wave(&[1]);
     fixture.grant(1).unwrap();
     fixture.finish_change(1);
-    fixture.ask(Request::Abort { leave: false });
+    fixture.submit(Request::Abort { leave: false });
     fixture.start_wave(&[1]);
     fixture.grant(1).unwrap();
     fixture.begin_change(1);
-    fixture.ask(Request::Exclude { host: h(1) });
+    fixture.submit(Request::Exclude { host: h(1) });
     fixture.finish_rollout();
     fixture.deploy("b");
     assert!(fixture.host_service(1).counted, "it was in service");
@@ -214,19 +214,19 @@ fn emptied_host_counts_once_a_release_has_completed() {
 #[test]
 fn excluded_host_can_be_drained_too() {
     let mut fixture = Fixture::serving(2);
-    fixture.ask(Request::Exclude { host: h(1) });
-    fixture.ask(Request::Drain { host: h(1) });
+    fixture.submit(Request::Exclude { host: h(1) });
+    fixture.submit(Request::Drain { host: h(1) });
     assert_eq!(fixture.step(Step::Park { host: h(1) }), Ok(()));
 }
 
 #[test]
-fn runs_report_is_accepted_only_between_changes() {
+fn running_release_is_reported_only_between_changes() {
     let mut fixture = granted();
-    let runs = Report::Runs { release: Some(release("z")) };
-    assert_refused(&fixture.report(1, runs.clone()), "outdated");
+    let report = Report::CurrentRelease { release: Some(release("z")) };
+    assert_refused(&fixture.report(1, report.clone()), "outdated");
     fixture.finish_change(1);
     let rollout = fixture.active();
-    assert_eq!(fixture.report(1, runs), Reply::Done);
+    assert_eq!(fixture.report(1, report), Reply::Done);
     assert_eq!(fixture.host_service(1).current_id(), Some(&id("z")));
     assert_eq!(fixture.part(rollout, 1), PartState::Pending, "h1 must change again");
 }

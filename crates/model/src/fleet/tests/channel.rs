@@ -1,4 +1,4 @@
-//! Each change of a channel is handled once.
+//! A release channel contains a pointer to a release. Each change of that pointer is handled once.
 
 use super::*;
 use crate::fleet::CHANNELS_KEPT;
@@ -6,19 +6,23 @@ use crate::fleet::CHANNELS_KEPT;
 const CHANNEL: &str = "s3://releases/web";
 
 impl Fixture {
-    fn mark(&self) -> Option<String> {
-        self.service().channels.get(CHANNEL).map(|channel| channel.mark.clone())
+    fn last_fingerprint(&self) -> Option<String> {
+        self.service().channels.get(CHANNEL).map(|channel| channel.fingerprint.clone())
     }
 
-    fn follow(&mut self, mark: &str, found: Found) -> Reply {
-        let reading =
-            ChannelReading { channel: CHANNEL.into(), before: self.mark(), mark: mark.into(), found };
-        self.ask(Request::Follow(reading))
+    fn follow(&mut self, fingerprint: &str, content: ResolvedContent) -> Reply {
+        let reading = ChannelReading {
+            channel: CHANNEL.into(),
+            before: self.last_fingerprint(),
+            fingerprint: fingerprint.into(),
+            content,
+        };
+        self.submit(Request::Follow(reading))
     }
 
     fn point_to(&mut self, name: &str) -> Reply {
         let provenance = Provenance { git_rev: name.into(), ..Provenance::default() };
-        self.follow(name, Found::Release { release: release(name), provenance })
+        self.follow(name, ResolvedContent::Release { release: release(name), provenance })
     }
 
     /// Points the channel at a release, and stages the resulting push.
@@ -34,8 +38,8 @@ impl Fixture {
     }
 }
 
-fn unfit() -> Found {
-    Found::Unfit { reason: "it is in no cache".into() }
+fn unusable() -> ResolvedContent {
+    ResolvedContent::Unusable { reason: "it is in no cache".into() }
 }
 
 #[test]
@@ -57,7 +61,7 @@ fn unchanged_pointer_does_not_override_operators() {
     fixture.finish_rollout();
     fixture.deploy("c");
     assert_eq!(fixture.point_to("b"), Reply::Done, "an operator has pushed something else");
-    assert!(matches!(fixture.ask(Request::Rollback), Reply::Accepted(_)));
+    assert!(matches!(fixture.submit(Request::Rollback), Reply::Accepted(_)));
     assert_eq!(fixture.point_to("b"), Reply::Done, "an operator is rolling back");
     let count = fixture.service().rollouts.len();
     assert!(matches!(fixture.point_to("d"), Reply::Accepted(_)), "a new pointer is pushed");
@@ -76,17 +80,17 @@ fn pointer_to_a_pushed_release_joins_its_rollout() {
 fn stale_reading_is_refused() {
     let mut fixture = Fixture::serving(2);
     let reading = |before: Option<&str>, name: &str| {
-        let found = Found::Release { release: release(name), provenance: Provenance::default() };
+        let content = ResolvedContent::Release { release: release(name), provenance: Provenance::default() };
         ChannelReading {
             channel: CHANNEL.into(),
             before: before.map(str::to_owned),
-            mark: name.into(),
-            found,
+            fingerprint: name.into(),
+            content,
         }
     };
-    assert!(matches!(fixture.ask(Request::Follow(reading(None, "c"))), Reply::Accepted(_)));
-    assert_refused(&fixture.ask(Request::Follow(reading(None, "b"))), "outdated");
-    assert_eq!(fixture.mark().as_deref(), Some("c"));
+    assert!(matches!(fixture.submit(Request::Follow(reading(None, "c"))), Reply::Accepted(_)));
+    assert_refused(&fixture.submit(Request::Follow(reading(None, "b"))), "outdated");
+    assert_eq!(fixture.last_fingerprint().as_deref(), Some("c"));
 }
 
 #[test]
@@ -103,48 +107,52 @@ fn quarantined_release_is_refused_with_one_event() {
     assert_eq!(
         (fixture.point_to("b"), fixture.refusals()),
         (Reply::Done, 0),
-        "it was pushed, and failed: nothing new"
+        "an unchanged pointer to a failed release should be ignored"
     );
-    let again = Found::Release { release: release("b"), provenance: Provenance::default() };
+    let same_release = ResolvedContent::Release { release: release("b"), provenance: Provenance::default() };
     let rollouts = fixture.service().rollouts.len();
     for _ in 0..2 {
-        assert_eq!(fixture.follow("b, of another run", again.clone()), Reply::Done);
+        assert_eq!(fixture.follow("b, of another run", same_release.clone()), Reply::Done);
         assert_eq!((fixture.refusals(), fixture.service().rollouts.len()), (1, rollouts));
     }
     assert!(fixture.service().channels[CHANNEL].refused.as_ref().unwrap().contains("quarantined"));
-    fixture.ask(Request::ReleaseQuarantine { release: id("b") });
-    assert_eq!(fixture.follow("b, of another run", again), Reply::Done, "lifting a quarantine does not push");
+    fixture.submit(Request::ReleaseQuarantine { release: id("b") });
+    assert_eq!(
+        fixture.follow("b, of another run", same_release),
+        Reply::Done,
+        "lifting a quarantine does not push"
+    );
 }
 
 #[test]
-fn unfit_release_is_pushed_once_it_becomes_fit() {
+fn unusable_release_is_pushed_once_usable() {
     let mut fixture = Fixture::serving(2);
     for _ in 0..2 {
-        assert_eq!((fixture.follow("b", unfit()), fixture.refusals()), (Reply::Done, 1));
+        assert_eq!((fixture.follow("b", unusable()), fixture.refusals()), (Reply::Done, 1));
     }
     assert!(matches!(fixture.point_to("b"), Reply::Accepted(_)), "it was published");
     assert_eq!(fixture.service().channels[CHANNEL].refused, None);
-    assert_eq!((fixture.follow("c", unfit()), fixture.refusals()), (Reply::Done, 2));
+    assert_eq!((fixture.follow("c", unusable()), fixture.refusals()), (Reply::Done, 2));
 }
 
 #[test]
-fn unfit_release_is_dropped_after_a_newer_push() {
+fn unusable_release_is_dropped_after_a_newer_push() {
     let mut fixture = Fixture::serving(2);
-    fixture.follow("b", unfit());
+    fixture.follow("b", unusable());
     fixture.deploy("c");
     assert_eq!((fixture.point_to("b"), fixture.refusals()), (Reply::Done, 2), "the refusal is recorded");
     assert_eq!(fixture.service().last_completed(), Some(&release("c")));
-    assert!(!fixture.service().channels[CHANNEL].open);
+    assert!(!fixture.service().channels[CHANNEL].retryable);
 }
 
 #[test]
-fn unfit_release_survives_an_automatic_rollback() {
+fn unusable_release_survives_an_automatic_rollback() {
     let mut fixture = Fixture::serving(2);
     fixture.point_to_and_stage("b");
     fixture.start_wave(&[1]);
     fixture.grant(1).unwrap();
     fixture.begin_change(1);
-    fixture.follow("c", unfit());
+    fixture.follow("c", unusable());
     fixture.report_failed(1);
     fixture.report_reverted(1);
     let rollback = fixture.active();
@@ -157,11 +165,11 @@ fn channel_records_are_bounded() {
     let mut fixture = Fixture::serving(2);
     for number in 0..10 {
         let channel = format!("file:/{number}");
-        fixture.ask(Request::Follow(ChannelReading {
+        fixture.submit(Request::Follow(ChannelReading {
             channel,
             before: None,
-            mark: "m".into(),
-            found: unfit(),
+            fingerprint: "m".into(),
+            content: unusable(),
         }));
     }
     assert_eq!(fixture.service().channels.len(), CHANNELS_KEPT);
@@ -172,9 +180,9 @@ fn channel_records_are_bounded() {
 fn unchanged_pointer_is_not_pushed_again_after_error_pages() {
     let mut fixture = Fixture::at_newest_level(1);
     fixture.point_to_and_stage("b");
-    fixture.ask(Request::Abort { leave: false });
-    fixture.follow("maintenance", unfit());
-    fixture.follow("login", unfit());
+    fixture.submit(Request::Abort { leave: false });
+    fixture.follow("maintenance", unusable());
+    fixture.follow("login", unusable());
     assert_eq!(fixture.point_to("b"), Reply::Done);
     assert_eq!(fixture.service().channels[CHANNEL].refused, None);
     assert!(matches!(fixture.point_to("c"), Reply::Accepted(_)));

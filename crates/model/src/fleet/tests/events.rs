@@ -58,20 +58,20 @@ fn events_of_one_entry_are_numbered() {
 fn refusal_records_no_event() {
     let mut fixture = Fixture::serving(1);
     let count = fixture.fleet.events.len();
-    assert_refused(&fixture.ask(Request::Resume), "no rollout");
+    assert_refused(&fixture.submit(Request::Resume), "no rollout");
     assert_eq!(fixture.fleet.events.len(), count);
 }
 
 #[test]
 fn oldest_events_are_evicted_and_the_gap_recorded() {
     let mut fixture = Fixture::undeployed(1);
-    assert_eq!(fixture.fleet.forgotten, Revision(0));
+    assert_eq!(fixture.fleet.last_evicted, Revision(0));
     for _ in 0..EVENTS_KEPT + 10 {
-        fixture.ask(Request::Exclude { host: h(1) });
+        fixture.submit(Request::Exclude { host: h(1) });
     }
     assert_eq!(fixture.fleet.events.len(), EVENTS_KEPT);
     let oldest = fixture.fleet.events.front().unwrap().revision;
-    assert_eq!(fixture.fleet.forgotten.0 + 1, oldest.0);
+    assert_eq!(fixture.fleet.last_evicted.0 + 1, oldest.0);
 }
 
 #[test]
@@ -93,9 +93,10 @@ fn events_include_the_output_tail() {
     let tails = fixture.fleet.events.iter().map(|event| event.kind.tail());
     assert_eq!(tails.filter(|tail| *tail == "log").count(), 1);
     let availability = Availability::Out;
-    let cause = Cause::Surroundings;
+    let cause = Cause::Infrastructure;
     let reason = "exit code 1".to_owned();
-    fixture.report(2, Report::Availability { availability, cause, reason, tail: "oops".into(), of: None });
+    fixture
+        .report(2, Report::Availability { availability, cause, reason, tail: "oops".into(), release: None });
     assert_eq!(fixture.fleet.events.back().unwrap().kind.tail(), "oops");
 }
 
@@ -104,8 +105,8 @@ fn event_texts_omit_misleading_details() {
     use crate::fleet::{Availability, EventKind, Operator};
 
     let reason = "it is healthy and in service".into();
-    let back = EventKind::Availability { availability: Availability::In, reason, tail: "".into() };
-    assert_eq!(back.to_string(), "in service");
+    let recovered = EventKind::Availability { availability: Availability::In, reason, tail: "".into() };
+    assert_eq!(recovered.to_string(), "in service");
     let broken = EventKind::LockBroken { lock: "slot of h1 (fence 1.44)".into(), by: Operator::default() };
     assert_eq!(broken.to_string(), "slot of h1 force-released");
 }

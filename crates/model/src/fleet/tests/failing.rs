@@ -4,7 +4,7 @@ use super::*;
 
 fn assert_rolling_back(fixture: &Fixture, rollout: RolloutId) -> RolloutId {
     match fixture.rollout(rollout).phase {
-        RolloutPhase::RollingBack { by } => by,
+        RolloutPhase::RollingBack { by: rollback } => rollback,
         ref phase => panic!("{rollout} is {phase}, not rolling back"),
     }
 }
@@ -30,25 +30,28 @@ fn failure_rolls_the_fleet_back() {
     fixture.grant(4).unwrap();
     fixture.begin_change(3);
     fixture.report_failed(2);
-    let by = assert_rolling_back(&fixture, rollout);
-    assert_eq!(fixture.active(), by);
+    let rollback = assert_rolling_back(&fixture, rollout);
+    assert_eq!(fixture.active(), rollback);
     assert_eq!(fixture.host_service(4).change, None, "an unstarted grant is revoked");
     assert!(fixture.host_service(3).change.as_ref().unwrap().revert, "a started change is reverted");
     assert!(!fixture.host_service(2).change.as_ref().unwrap().revert, "h2 is already reverting");
-    let parts: Vec<_> = (1..=4).map(|host| fixture.part(by, host)).collect();
+    let parts: Vec<_> = (1..=4).map(|host| fixture.part(rollback, host)).collect();
     assert_eq!(parts, [PartState::Pending, PartState::Pending, PartState::Pending, PartState::Changed]);
     fixture.report_reverted(2);
     fixture.report_phases(3, &[PhaseKind::Reverting]);
     fixture.report_reverted(3);
-    assert_step_refused(&fixture.step(Step::Complete { rollout: by }), "host not free");
+    assert_step_refused(&fixture.step(Step::Complete { rollout: rollback }), "host not free");
     fixture.start_wave(&[1]);
     fixture.grant(1).unwrap();
     fixture.finish_change(1);
-    assert_eq!(fixture.step(Step::Complete { rollout: by }), Ok(()));
+    assert_eq!(fixture.step(Step::Complete { rollout: rollback }), Ok(()));
     assert_eq!(fixture.outcome(rollout), Some(&Outcome::RolledBack));
     assert_eq!(Outcome::RolledBack.exit_code(), 1);
     assert!(
-        fixture.fleet.declaring(&web()).all(|(_, host_service)| host_service.current_id() == Some(&id("a")))
+        fixture
+            .fleet
+            .hosts_declaring(&web())
+            .all(|(_, host_service)| host_service.current_id() == Some(&id("a")))
     );
 }
 
@@ -58,14 +61,14 @@ fn host_that_finishes_late_is_rolled_back() {
     fixture.grant(3).unwrap();
     fixture.begin_change(3);
     fixture.report_failed(2);
-    let by = assert_rolling_back(&fixture, rollout);
+    let rollback = assert_rolling_back(&fixture, rollout);
     fixture.finish_change(3);
-    assert_eq!(fixture.part(by, 3), PartState::Pending);
+    assert_eq!(fixture.part(rollback, 3), PartState::Pending);
 }
 
 #[test]
 fn outage_after_a_change_fails_only_a_faulty_release() {
-    for (cause, fails) in [(Cause::Release, true), (Cause::Surroundings, false)] {
+    for (cause, fails) in [(Cause::Release, true), (Cause::Infrastructure, false)] {
         let (mut fixture, rollout) = mid_rollout(policy(1));
         fixture.report_out(1, cause);
         let rolls_back = matches!(fixture.rollout(rollout).phase, RolloutPhase::RollingBack { .. });
@@ -76,16 +79,16 @@ fn outage_after_a_change_fails_only_a_faulty_release() {
 #[test]
 fn outage_reattributed_to_the_release_counts_once() {
     let (mut fixture, rollout) = mid_rollout(Policy { failure_tolerance: 1, ..policy(1) });
-    fixture.report_out(1, Cause::Surroundings);
+    fixture.report_out(1, Cause::Infrastructure);
     assert_eq!(fixture.part(rollout, 1), PartState::Changed);
     for _ in 0..3 {
         fixture.report_out(1, Cause::Release);
         assert_eq!(fixture.part(rollout, 1), PartState::Failed);
         assert_eq!(fixture.rollout(rollout).failures.len(), 1);
-        assert_eq!(fixture.rollout(rollout).phase, RolloutPhase::Rolling, "one is tolerated");
+        assert_eq!(fixture.rollout(rollout).phase, RolloutPhase::Rolling, "one failure is tolerated");
     }
     let (mut fixture, rollout) = mid_rollout(policy(1));
-    fixture.report_out(1, Cause::Surroundings);
+    fixture.report_out(1, Cause::Infrastructure);
     fixture.report_out(1, Cause::Release);
     assert_rolling_back(&fixture, rollout);
 }
@@ -166,23 +169,23 @@ fn on_failure_pause_waits_for_an_operator() {
     fixture.grant(3).unwrap();
     fixture.report_failed(2);
     let why = Halt::Failed { host: h(2) };
-    assert_eq!(fixture.rollout(rollout).phase, RolloutPhase::Halted { during: Halting::Rolling, why });
+    assert_eq!(fixture.rollout(rollout).phase, RolloutPhase::Halted { during: HaltedPhase::Rolling, why });
     assert_eq!(fixture.host_service(3).change, None);
     assert_refused(&fixture.push("b"), "quarantined");
     fixture.report_reverted(2);
-    fixture.ask(Request::Abort { leave: false });
-    let by = assert_rolling_back(&fixture, rollout);
+    fixture.submit(Request::Abort { leave: false });
+    let rollback = assert_rolling_back(&fixture, rollout);
     fixture.finish_rollout();
     assert_eq!(
-        (fixture.outcome(by), fixture.outcome(rollout)),
+        (fixture.outcome(rollback), fixture.outcome(rollout)),
         (Some(&Outcome::Completed), Some(&Outcome::Aborted))
     );
 
     let (mut fixture, rollout) = mid_rollout(pause);
     fixture.report_failed(2);
     fixture.report_reverted(2);
-    fixture.ask(Request::ReleaseQuarantine { release: id("b") });
-    assert_eq!(fixture.ask(Request::Resume), Reply::Done);
+    fixture.submit(Request::ReleaseQuarantine { release: id("b") });
+    assert_eq!(fixture.submit(Request::Resume), Reply::Done);
     assert_eq!(fixture.part(rollout, 2), PartState::Pending);
     fixture.finish_rollout();
     assert_eq!(fixture.outcome(rollout), Some(&Outcome::Completed));
@@ -200,14 +203,14 @@ fn first_rollout_that_fails_leaves_nothing_running() {
     fixture.grant(2).unwrap();
     fixture.begin_change(2);
     fixture.report_failed(2);
-    let by = assert_rolling_back(&fixture, rollout);
-    assert_eq!(fixture.rollout(by).target, None);
+    let rollback = assert_rolling_back(&fixture, rollout);
+    assert_eq!(fixture.rollout(rollback).target, None);
     fixture.report_reverted(2);
     fixture.start_wave(&[1]);
     fixture.grant(1).unwrap();
     assert_eq!(fixture.host_service(1).change.as_ref().unwrap().to, None);
     fixture.finish_change(1);
-    assert_eq!(fixture.step(Step::Complete { rollout: by }), Ok(()));
+    assert_eq!(fixture.step(Step::Complete { rollout: rollback }), Ok(()));
     assert_eq!(fixture.outcome(rollout), Some(&Outcome::Failed));
     assert_eq!(Outcome::Failed.exit_code(), 1);
     assert_eq!(
@@ -221,19 +224,19 @@ fn first_rollout_that_fails_leaves_nothing_running() {
 fn stuck_host_fails_the_rollback() {
     let (mut fixture, rollout) = mid_rollout(policy(2));
     fixture.report_failed(2);
-    let by = assert_rolling_back(&fixture, rollout);
-    assert_step_refused(&fixture.step(Step::GiveUp { rollout: by }), "not now");
+    let rollback = assert_rolling_back(&fixture, rollout);
+    assert_step_refused(&fixture.step(Step::GiveUp { rollout: rollback }), "not now");
     fixture.report_stuck(2, Cause::Release);
     fixture.start_wave(&[1]);
     fixture.grant(1).unwrap();
-    assert_step_refused(&fixture.step(Step::GiveUp { rollout: by }), "not now");
+    assert_step_refused(&fixture.step(Step::GiveUp { rollout: rollback }), "not now");
     fixture.finish_change(1);
-    assert_step_refused(&fixture.step(Step::Complete { rollout: by }), "not now");
-    assert_eq!(fixture.step(Step::GiveUp { rollout: by }), Ok(()));
+    assert_step_refused(&fixture.step(Step::Complete { rollout: rollback }), "not now");
+    assert_eq!(fixture.step(Step::GiveUp { rollout: rollback }), Ok(()));
     assert_eq!(fixture.outcome(rollout), Some(&Outcome::RollbackFailed));
     assert_eq!(Outcome::RollbackFailed.exit_code(), 2);
     assert!(fixture.host_service(2).change.is_some(), "its slot stays held");
-    assert_eq!(fixture.ask(Request::BreakSlot { host: h(2) }), Reply::Done);
+    assert_eq!(fixture.submit(Request::BreakSlot { host: h(2) }), Reply::Done);
     assert!(fixture.host_service(2).change.is_none());
 }
 
@@ -264,11 +267,11 @@ fn stuck_host_without_fallback_triggers_rollback() {
 #[test]
 fn rollback_skips_unaffected_hosts() {
     let (mut fixture, rollout) = mid_rollout(policy(2));
-    fixture.report_out(4, Cause::Surroundings);
+    fixture.report_out(4, Cause::Infrastructure);
     fixture.enrol(5);
     fixture.report_failed(2);
-    let by = assert_rolling_back(&fixture, rollout);
-    let hosts: Vec<_> = fixture.rollout(by).parts.keys().cloned().collect();
+    let rollback = assert_rolling_back(&fixture, rollout);
+    let hosts: Vec<_> = fixture.rollout(rollback).parts.keys().cloned().collect();
     assert_eq!(hosts, [h(1), h(2), h(3)], "h4 was already unhealthy, h5 is new");
 }
 
@@ -276,13 +279,13 @@ fn rollback_skips_unaffected_hosts() {
 fn rollback_completes_after_the_stuck_host_departs() {
     let (mut fixture, rollout) = mid_rollout(policy(2));
     fixture.report_failed(2);
-    let by = assert_rolling_back(&fixture, rollout);
+    let rollback = assert_rolling_back(&fixture, rollout);
     fixture.report_stuck(2, Cause::Release);
     fixture.terminate(2);
     fixture.start_wave(&[1]);
     fixture.grant(1).unwrap();
     fixture.finish_change(1);
-    assert_eq!(fixture.step(Step::Complete { rollout: by }), Ok(()));
+    assert_eq!(fixture.step(Step::Complete { rollout: rollback }), Ok(()));
     assert_eq!(fixture.outcome(rollout), Some(&Outcome::RolledBack));
 }
 
@@ -290,10 +293,10 @@ fn rollback_completes_after_the_stuck_host_departs() {
 fn breaking_a_slot_retries_the_rollback() {
     let (mut fixture, rollout) = mid_rollout(policy(2));
     fixture.report_failed(2);
-    let by = assert_rolling_back(&fixture, rollout);
+    let rollback = assert_rolling_back(&fixture, rollout);
     fixture.report_stuck(2, Cause::Release);
-    fixture.ask(Request::BreakSlot { host: h(2) });
-    assert_eq!(fixture.part(by, 2), PartState::Pending);
+    fixture.submit(Request::BreakSlot { host: h(2) });
+    assert_eq!(fixture.part(rollback, 2), PartState::Pending);
     fixture.finish_rollout();
     assert_eq!(fixture.outcome(rollout), Some(&Outcome::RolledBack));
 }
@@ -302,15 +305,15 @@ fn breaking_a_slot_retries_the_rollback() {
 fn host_reporting_the_failed_release_joins_rollback() {
     // The slot of `h2` is broken mid-change. The fleet still records the old release, but the host finishes the change.
     let (mut fixture, rollout) = mid_rollout(policy(2));
-    fixture.ask(Request::BreakSlot { host: h(2) });
+    fixture.submit(Request::BreakSlot { host: h(2) });
     fixture.grant(3).unwrap();
     fixture.begin_change(3);
     fixture.report_failed(3);
-    let by = assert_rolling_back(&fixture, rollout);
-    assert!(!fixture.rollout(by).parts.contains_key(&h(2)), "h2 is recorded on the old release");
-    fixture.report(2, Report::Runs { release: Some(release("b")) });
-    assert_eq!(fixture.part(by, 2), PartState::Pending);
-    assert_step_refused(&fixture.step(Step::Complete { rollout: by }), "host not free");
+    let rollback = assert_rolling_back(&fixture, rollout);
+    assert!(!fixture.rollout(rollback).parts.contains_key(&h(2)), "h2 is recorded on the old release");
+    fixture.report(2, Report::CurrentRelease { release: Some(release("b")) });
+    assert_eq!(fixture.part(rollback, 2), PartState::Pending);
+    assert_step_refused(&fixture.step(Step::Complete { rollout: rollback }), "host not free");
 }
 
 #[test]
@@ -331,7 +334,7 @@ fn rollback_to_no_release_spends_no_budget() {
     assert_eq!(
         fixture.outcome(rollout),
         Some(&Outcome::Failed),
-        "with one slot, and three hosts to take down"
+        "all three hosts should stop, although max_unavailable is 1"
     );
 }
 
@@ -341,20 +344,20 @@ fn default_rollout_is_the_one_being_rolled_back() {
     assert_eq!(
         fixture.service().default_rollout(),
         fixture.service().rollouts.keys().next_back().copied(),
-        "the last one"
+        "the default should be the latest rollout"
     );
     let aborted = fixture.push_and_stage("b");
     fixture.start_wave(&[1, 2]);
     fixture.grant(1).unwrap();
     fixture.finish_change(1);
-    fixture.ask(Request::Abort { leave: false });
+    fixture.submit(Request::Abort { leave: false });
     assert_ne!(fixture.active(), aborted, "the rollback is active");
     assert_eq!(fixture.service().default_rollout(), Some(aborted));
     fixture.finish_rollout();
     assert_eq!(fixture.service().active, None);
     assert_eq!(fixture.service().default_rollout(), Some(aborted));
     assert_eq!(fixture.outcome(aborted).map(Outcome::exit_code), Some(1));
-    fixture.ask(Request::Rollback);
+    fixture.submit(Request::Rollback);
     let newer = fixture.push_accepted("c");
     assert_eq!(fixture.service().default_rollout(), Some(newer));
 }
@@ -364,13 +367,16 @@ fn host_failure_does_not_end_a_rollback() {
     let (mut fixture, rollout) = mid_rollout(policy(2));
     fixture.report_failed(2);
     fixture.report_reverted(2);
-    let by = assert_rolling_back(&fixture, rollout);
+    let rollback = assert_rolling_back(&fixture, rollout);
     fixture.start_wave(&[1]);
     fixture.grant(1).unwrap();
     fixture.begin_change(1);
     fixture.report_failed(1);
-    assert_eq!((fixture.part(by, 1), fixture.outcome(by)), (PartState::Failed, None));
-    assert!(!fixture.service().quarantine.contains_key(&id("a")), "it was good before");
+    assert_eq!((fixture.part(rollback, 1), fixture.outcome(rollback)), (PartState::Failed, None));
+    assert!(
+        !fixture.service().quarantine.contains_key(&id("a")),
+        "a completed release should not be quarantined"
+    );
 }
 
 #[test]
@@ -379,10 +385,10 @@ fn halt_keeps_naming_the_first_failed_host() {
     fixture.grant(3).unwrap();
     fixture.begin_change(3);
     fixture.report_failed(2);
-    fixture.ask(Request::SetPolicy { policy: policy(2) });
+    fixture.submit(Request::SetPolicy { policy: policy(2) });
     fixture.report_failed(3);
     let why = Halt::Failed { host: h(2) };
-    assert_eq!(fixture.rollout(rollout).phase, RolloutPhase::Halted { during: Halting::Rolling, why });
+    assert_eq!(fixture.rollout(rollout).phase, RolloutPhase::Halted { during: HaltedPhase::Rolling, why });
     assert_eq!(fixture.part(rollout, 3), PartState::Failed);
 }
 
@@ -390,6 +396,6 @@ fn halt_keeps_naming_the_first_failed_host() {
 fn breaking_a_slot_does_not_retry_a_failed_host() {
     let (mut fixture, rollout) = mid_rollout(Policy { failure_tolerance: 1, ..policy(1) });
     fixture.report_failed(2);
-    assert_eq!(fixture.ask(Request::BreakSlot { host: h(2) }), Reply::Done);
+    assert_eq!(fixture.submit(Request::BreakSlot { host: h(2) }), Reply::Done);
     assert_eq!(fixture.part(rollout, 2), PartState::Failed);
 }

@@ -14,7 +14,7 @@ use crate::{
 /// A fleet that contains every kind of state.
 pub(super) fn populated_fleet() -> Fixture {
     let mut fixture = Fixture::serving_with(4, Policy { failure_tolerance: 1, ..policy(2) });
-    fixture.ask(Request::Exclude { host: h(4) });
+    fixture.submit(Request::Exclude { host: h(4) });
     fixture.deploy("m1");
     fixture.push_and_stage("b");
     fixture.start_wave(&[1]);
@@ -41,11 +41,11 @@ pub(super) fn populated_fleet() -> Fixture {
 fn snapshot_round_trips_and_behaves_the_same() {
     let mut fixture = populated_fleet();
     let text = serde_json::to_string(&fixture.fleet).unwrap();
-    let read: Fleet = serde_json::from_str(&text).unwrap();
-    assert_eq!(read, fixture.fleet);
-    let mut other = Fixture { fleet: read, sequence: fixture.sequence };
+    let restored: Fleet = serde_json::from_str(&text).unwrap();
+    assert_eq!(restored, fixture.fleet);
+    let mut other = Fixture { fleet: restored, sequence: fixture.sequence };
     for fixture in [&mut fixture, &mut other] {
-        fixture.ask(Request::BreakSlot { host: h(2) });
+        fixture.submit(Request::BreakSlot { host: h(2) });
         fixture.push("d");
     }
     assert_eq!(other.fleet, fixture.fleet);
@@ -62,51 +62,60 @@ fn golden_commands_round_trip() {
 
 #[test]
 fn golden_file_covers_every_command() {
-    let written: Vec<String> = sample_acts().into_iter().map(|act| line(&act)).collect();
+    let written: Vec<String> =
+        sample_mutations().into_iter().map(|mutation| golden_line(&mutation)).collect();
     assert_eq!(written.join("\n"), GOLDEN.trim_end());
 }
 
 const GOLDEN: &str = include_str!("commands.golden");
 
-fn line(act: &Act) -> String {
-    let command =
-        Command { proposer: "h1-x".into(), sequence: 7, at: WallTime(1_700_000_000_000), act: act.clone() };
+fn golden_line(mutation: &Mutation) -> String {
+    let command = Command {
+        proposer: "h1-x".into(),
+        sequence: 7,
+        at: WallTime(1_700_000_000_000),
+        mutation: mutation.clone(),
+    };
     serde_json::to_string(&command).unwrap()
 }
 
-pub(super) fn sample_acts() -> Vec<Act> {
+pub(super) fn sample_mutations() -> Vec<Mutation> {
     let fence = Fence { incarnation: Incarnation(2), revision: Revision(40) };
-    let ask = |request| Act::Ask { service: web(), by: by("because"), request };
-    let report = |report| Act::Report { host: h(1), service: web(), report };
-    let mut acts = vec![
-        Act::Enrol(Enrolment { level: 1, ..enrolment(1, "0d4c") }),
-        Act::Depart { host: h(1), evidence: Evidence::Terminated },
-        Act::Depart { host: h(1), evidence: Evidence::Removed(by("it burns")) },
-        Act::Silent { host: h(1) },
-        Act::RaiseLevel { level: 2 },
-        Act::GiveWay { to: "c1-x".parse().unwrap(), by: by("all disks burned") },
-        Act::Plan { service: web(), planned_at: Revision(39), steps: every_step() },
+    let web_request = |request| Mutation::Request { service: web(), by: by("because"), request };
+    let report = |report| Mutation::Report { host: h(1), service: web(), report };
+    let mut mutations = vec![
+        Mutation::Enrol(Enrolment { level: 1, ..enrolment(1, "0d4c") }),
+        Mutation::Depart { host: h(1), evidence: Evidence::Terminated },
+        Mutation::Depart { host: h(1), evidence: Evidence::Removed(by("it burns")) },
+        Mutation::MarkSilent { host: h(1) },
+        Mutation::RaiseLevel { level: 2 },
+        Mutation::MarkReplaced { to: "c1-x".parse().unwrap(), by: by("all disks burned") },
+        Mutation::Plan { service: web(), planned_at: Revision(39), steps: every_step() },
     ];
-    acts.extend(every_request().into_iter().map(ask));
-    acts.extend(every_report(fence).into_iter().map(report));
-    acts.push(ask(super::signatures::sign("b", "x")));
-    acts.extend(super::keyring::sample_acts());
-    acts.push(ask(Request::Pause).with_default_caller(|| Caller::on(&h(1))));
+    mutations.extend(every_request().into_iter().map(web_request));
+    mutations.extend(every_report(fence).into_iter().map(report));
+    mutations.push(web_request(super::signatures::sign("b", "x")));
+    mutations.extend(super::keyring::sample_mutations());
+    mutations.push(web_request(Request::Pause).with_default_caller(|| Caller::loopback(&h(1))));
     let basis = Some(Basis { revision: Revision(39), active: Some(RolloutId(30)) });
-    acts.extend([
-        Act::Ask { service: web(), by: Operator { basis, ..by("because") }, request: Request::Rollback },
-        ask(Request::Stop),
-        ask(Request::Start),
-        Act::DrainHost { host: h(1), services: [web()].into(), by: by("because") },
-        Act::ParkHost { host: h(1) },
+    mutations.extend([
+        Mutation::Request {
+            service: web(),
+            by: Operator { basis, ..by("because") },
+            request: Request::Rollback,
+        },
+        web_request(Request::Stop),
+        web_request(Request::Start),
+        Mutation::DrainHost { host: h(1), services: [web()].into(), by: by("because") },
+        Mutation::ParkHost { host: h(1) },
     ]);
-    acts.extend(super::bans::sample_acts());
-    acts.extend(database_acts());
-    acts.extend(super::system::sample_acts(fence));
-    acts.extend(super::outbox::sample_acts());
-    acts.extend(gate_acts());
-    acts.extend([
-        ask(Request::Revert(Revert {
+    mutations.extend(super::bans::sample_mutations());
+    mutations.extend(database_mutations());
+    mutations.extend(super::system::sample_mutations(fence));
+    mutations.extend(super::outbox::sample_mutations());
+    mutations.extend(gate_mutations());
+    mutations.extend([
+        web_request(Request::Revert(Revert {
             also: Vec::new(),
             from: Some(id("b")),
             to: Some(id("a")),
@@ -114,31 +123,31 @@ pub(super) fn sample_acts() -> Vec<Act> {
             with_staged_secrets: false,
             urgent: false,
         })),
-        Act::Plan {
+        Mutation::Plan {
             service: web(),
             planned_at: Revision(39),
             steps: vec![Step::SetHeld { rollout: RolloutId(30), is_held: true }],
         },
-        ask(Request::RecordRestore { backup: Revision(41) }),
-        ask(Request::RetryMigration { release: id("b") }),
-        ask(Request::Revert(Revert { with_staged_secrets: true, urgent: true, ..Revert::default() })),
-        ask(Request::SetPolicy {
+        web_request(Request::RecordRestore { backup: Revision(41) }),
+        web_request(Request::RetryMigration { release: id("b") }),
+        web_request(Request::Revert(Revert { with_staged_secrets: true, urgent: true, ..Revert::default() })),
+        web_request(Request::SetPolicy {
             policy: Policy { after_canary: AfterCanary::Together, ..Policy::default() },
         }),
-        ask(Request::SetFirstPolicy {
+        web_request(Request::SetFirstPolicy {
             policy: Policy { after_canary: AfterCanary::Together, ..Policy::default() },
         }),
-        ask(Request::Remove(RemovalRequest { hosts: [h(1)].into(), deletes_data: true })),
+        web_request(Request::Remove(RemovalRequest { hosts: [h(1)].into(), deletes_data: true })),
         report(Report::Removal {
             id: Revision(40),
             state: RemovalState::Done { kept: vec!["/data".into()] },
         }),
     ]);
-    acts.extend(super::jobs::sample_acts());
-    acts
+    mutations.extend(super::jobs::sample_mutations());
+    mutations
 }
 
-fn gate_acts() -> Vec<Act> {
+fn gate_mutations() -> Vec<Mutation> {
     let window = Some(Window {
         open: vec!["Mon".into()],
         every_weeks: Some(2),
@@ -179,18 +188,21 @@ fn gate_acts() -> Vec<Act> {
         Request::Quarantine { release: id("x") },
         Request::RollbackAndQuarantine,
     ];
-    let ask =
-        |request| Act::Ask { service: web(), by: Operator { rights: Rights::ALL, ..by("because") }, request };
+    let web_request = |request| Mutation::Request {
+        service: web(),
+        by: Operator { rights: Rights::ALL, ..by("because") },
+        request,
+    };
     let steps = vec![Step::AlarmFired { rollout, alarm: "a0".into() }, Step::PassStart { rollout }];
     let others = [
-        Act::Plan { service: web(), planned_at: Revision(39), steps },
-        Act::Thaw { by: by("over") },
-        Act::Freeze { by: by("incident") },
+        Mutation::Plan { service: web(), planned_at: Revision(39), steps },
+        Mutation::Thaw { by: by("over") },
+        Mutation::Freeze { by: by("incident") },
     ];
-    requests.map(ask).into_iter().chain(others).collect()
+    requests.map(web_request).into_iter().chain(others).collect()
 }
 
-fn database_acts() -> Vec<Act> {
+fn database_mutations() -> Vec<Mutation> {
     let schema = Some(Schema { generation: 7, tolerates: 6, contracts: true, ..Default::default() });
     let options = PushOptions { also: vec!["worker".parse().unwrap()], downtime: true, rename_from: None };
     let policy = |contract_after| Request::SetPolicy {
@@ -216,10 +228,11 @@ fn database_acts() -> Vec<Act> {
         Step::Elapsed { rollout, timer: Timer::Contract, elapsed_ms: 60_000 },
     ];
     let declares = [(web(), Declaration { backs_up: true, ..declaration() })].into();
-    let mut acts = requests.map(|request| Act::Ask { service: web(), by: by("because"), request }).to_vec();
-    acts.push(Act::Plan { service: web(), planned_at: Revision(39), steps });
-    acts.push(Act::Enrol(Enrolment { level: LEVEL_3, declares, ..enrolment(1, "0d4c") }));
-    acts
+    let mut mutations =
+        requests.map(|request| Mutation::Request { service: web(), by: by("because"), request }).to_vec();
+    mutations.push(Mutation::Plan { service: web(), planned_at: Revision(39), steps });
+    mutations.push(Mutation::Enrol(Enrolment { level: LEVEL_3, declares, ..enrolment(1, "0d4c") }));
+    mutations
 }
 
 fn every_step() -> Vec<Step> {
@@ -280,7 +293,7 @@ fn every_request() -> Vec<Request> {
     for verdict in [Verdict::Succeeded, Verdict::Failed, Verdict::Retry] {
         requests.push(Request::ResolveMigration { release: id("m1"), verdict });
     }
-    let found = Found::Release {
+    let content = ResolvedContent::Release {
         release: release("b"),
         provenance: Provenance { git_rev: "1a2b".into(), ..Provenance::default() },
     };
@@ -288,12 +301,17 @@ fn every_request() -> Vec<Request> {
     requests.push(Request::Follow(ChannelReading {
         channel: channel(),
         before: None,
-        mark: "m1".into(),
-        found,
+        fingerprint: "m1".into(),
+        content,
     }));
-    let found = Found::Unfit { reason: "no path".into() };
+    let content = ResolvedContent::Unusable { reason: "no path".into() };
     let before = Some("m1".to_owned());
-    requests.push(Request::Follow(ChannelReading { channel: channel(), before, mark: "m2".into(), found }));
+    requests.push(Request::Follow(ChannelReading {
+        channel: channel(),
+        before,
+        fingerprint: "m2".into(),
+        content,
+    }));
     requests
 }
 
@@ -302,12 +320,12 @@ fn every_report(fence: Fence) -> Vec<Report> {
     let mut reports = vec![
         Report::Staged { release: id("b") },
         Report::NotStaged { release: id("b"), reason: reason.clone() },
-        Report::Runs { release: Some(release("b")) },
-        Report::Runs { release: None },
+        Report::CurrentRelease { release: Some(release("b")) },
+        Report::CurrentRelease { release: None },
         Report::Failed { fence, failure: failure(Cause::Release) },
         Report::Changed { fence },
         Report::Reverted { fence },
-        Report::Stuck { fence, failure: failure(Cause::Surroundings) },
+        Report::Stuck { fence, failure: failure(Cause::Infrastructure) },
         Report::Abandoned { fence, reason: reason.clone() },
         Report::Parked { fence },
         Report::MigrationStarted { fence },
@@ -315,13 +333,13 @@ fn every_report(fence: Fence) -> Vec<Report> {
         Report::HandedOff { fence, rollout: RolloutId(30), next: vec![h(2)], wave: vec![h(2), h(3)] },
     ];
     for to in PhaseKind::ALL {
-        reports.push(Report::Moved { fence, from: PhaseKind::Granted, to, reason: None });
+        reports.push(Report::PhaseChanged { fence, from: PhaseKind::Granted, to, reason: None });
     }
     for availability in [Availability::In, Availability::Out, Availability::Unknown] {
         let cause = Cause::Release;
         let reason = reason.clone();
         let tail = "log".into();
-        reports.push(Report::Availability { availability, cause, reason, tail, of: None });
+        reports.push(Report::Availability { availability, cause, reason, tail, release: None });
     }
     let ends = [
         MigrationEnd::Succeeded,

@@ -4,7 +4,7 @@ use super::*;
 
 pub(super) fn push_from(fixture: &mut Fixture, name: &str, git_rev: &str) -> Reply {
     let provenance = Provenance { git_rev: git_rev.into(), ..Provenance::default() };
-    fixture.ask(Request::Push {
+    fixture.submit(Request::Push {
         release: release(name),
         policy: None,
         provenance,

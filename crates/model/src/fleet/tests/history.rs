@@ -7,7 +7,7 @@
 use std::cell::RefCell;
 
 use super::{
-    format::{populated_fleet, sample_acts},
+    format::{populated_fleet, sample_mutations},
     *,
 };
 
@@ -27,7 +27,7 @@ pub(super) fn record(command: &Command, reply: &Reply) {
     RECORD.with_borrow_mut(|record| record.push((command.clone(), reply.clone())));
 }
 
-fn line(value: &impl serde::Serialize) -> String {
+fn to_json(value: &impl serde::Serialize) -> String {
     serde_json::to_string(value).unwrap()
 }
 
@@ -38,7 +38,7 @@ fn replay(history: &str) -> Fleet {
     for (number, recorded) in log.lines().enumerate() {
         let (command, reply): (Command, Reply) = serde_json::from_str(recorded).unwrap();
         let actual = fleet.apply(Revision(number as u64 + 1), &command);
-        assert_eq!(line(&actual), line(&reply), "entry {} is {command:?}", number + 1);
+        assert_eq!(to_json(&actual), to_json(&reply), "entry {} is {command:?}", number + 1);
     }
     let recorded: Fleet = serde_json::from_str(state).unwrap();
     assert_eq!(fleet, recorded);
@@ -53,29 +53,37 @@ fn golden_logs_replay_identically() {
 }
 
 /// Sends every kind of command at this level. Returns the log and the final state.
-fn write(level: u32) -> (String, Fleet) {
+fn record_log(level: u32) -> (String, Fleet) {
     RECORD.take();
     let mut fixture = populated_fleet();
-    fixture.apply(Act::RaiseLevel { level });
+    fixture.apply(Mutation::RaiseLevel { level });
     if level >= crate::fleet::LEVEL_3 {
-        // The outbox records the end of a rollout only while it has a target.
+        // The outbox records the end of a rollout only while it has a subscriber.
         fixture.apply(super::outbox::subscribe("early"));
     }
     // Departures go last, or later commands for those hosts would be refused.
-    let (last, first): (Vec<Act>, Vec<Act>) =
-        sample_acts().into_iter().partition(|act| matches!(act, Act::Depart { .. }));
-    for act in first.into_iter().chain(last).filter(|act| !matches!(act, Act::RaiseLevel { .. })) {
-        fixture.apply(if level == 1 { act } else { act.with_default_caller(|| Caller::on(&h(1))) });
+    let (departures, others): (Vec<Mutation>, Vec<Mutation>) =
+        sample_mutations().into_iter().partition(|mutation| matches!(mutation, Mutation::Depart { .. }));
+    for mutation in others
+        .into_iter()
+        .chain(departures)
+        .filter(|mutation| !matches!(mutation, Mutation::RaiseLevel { .. }))
+    {
+        fixture.apply(if level == 1 {
+            mutation
+        } else {
+            mutation.with_default_caller(|| Caller::loopback(&h(1)))
+        });
     }
     let history =
-        RECORD.with_borrow(|record| record.iter().map(|entry| line(entry) + "\n").collect::<String>());
-    (history + &line(&fixture.fleet), fixture.fleet)
+        RECORD.with_borrow(|record| record.iter().map(|entry| to_json(entry) + "\n").collect::<String>());
+    (history + &to_json(&fixture.fleet), fixture.fleet)
 }
 
 #[test]
 fn fresh_log_replays_identically() {
     for (level, _) in GOLDEN {
-        let (history, fleet) = write(level);
+        let (history, fleet) = record_log(level);
         println!("level {level}\n{history}");
         assert_eq!(replay(&history), fleet);
     }

@@ -45,7 +45,7 @@ fn with_job(name: &str, period: u64) -> Release {
 }
 
 /// Sample commands for the golden file.
-pub(super) fn sample_acts() -> Vec<Act> {
+pub(super) fn sample_mutations() -> Vec<Mutation> {
     let fence = Fence { incarnation: Incarnation(0), revision: Revision(7) };
     let run = JobRun {
         fence,
@@ -69,14 +69,18 @@ pub(super) fn sample_acts() -> Vec<Act> {
         JobReport::Running(vec![run]),
     ];
     let requests = [run_now(), Request::BreakGrant { lock: Lock::Job(mail()), fence }];
-    let mut acts = Vec::from(steps.map(|step| Act::Job { service: web(), job: mail(), step }));
-    acts.extend(reports.map(|report| Act::Report {
+    let mut mutations = Vec::from(steps.map(|step| Mutation::Job { service: web(), job: mail(), step }));
+    mutations.extend(reports.map(|report| Mutation::Report {
         host: h(1),
         service: web(),
         report: Report::Job(report),
     }));
-    acts.extend(requests.map(|request| Act::Ask { service: web(), by: by("because"), request }));
-    acts
+    mutations.extend(requests.map(|request| Mutation::Request {
+        service: web(),
+        by: by("because"),
+        request,
+    }));
+    mutations
 }
 
 fn run_now() -> Request {
@@ -86,7 +90,7 @@ fn run_now() -> Request {
 fn stage(fixture: &mut Fixture, release: Release, downtime: bool) -> RolloutId {
     let name = release.id.to_string();
     let options = PushOptions { downtime, ..PushOptions::default() };
-    fixture.ask(Request::Push { release, policy: None, provenance: Provenance::default(), options });
+    fixture.submit(Request::Push { release, policy: None, provenance: Provenance::default(), options });
     fixture.report_staged(&name);
     let rollout = fixture.active();
     fixture.step(Step::EndStaging { rollout, dropped: Vec::new() }).unwrap();
@@ -114,8 +118,8 @@ fn plan_jobs(fixture: &Fixture, leader_clock: u64, voter_clock: u64) -> JobPlan 
     let now = Timestamp(0);
     let mut sightings = Sightings::new(Duration::from_secs(30), now);
     sightings.set_voters(h(1), [h(1), h(2)].into());
-    sightings.hear(&h(1), now);
-    sightings.hear(&h(2), now);
+    sightings.record_report(&h(1), now);
+    sightings.record_report(&h(2), now);
     sightings.record_clock(&h(2), minute(voter_clock), now);
     let holds = plan(&fixture.fleet, &sightings, now).holds;
     let planner = JobPlanner {
@@ -129,21 +133,21 @@ fn plan_jobs(fixture: &Fixture, leader_clock: u64, voter_clock: u64) -> JobPlan 
     planner.plan()
 }
 
-/// Applies the leader's steps at this minute. Returns the grant that waits for its start.
+/// Applies the leader's steps at minute `at`. Returns the run that is granted but not yet started, if any.
 fn tick(fixture: &mut Fixture, at: u64) -> Option<JobRun> {
-    while let Some(act) = plan_jobs(fixture, at, at).acts.pop() {
-        let reply = fixture.apply(act);
+    while let Some(mutation) = plan_jobs(fixture, at, at).mutations.pop() {
+        let reply = fixture.apply(mutation);
         assert!(!matches!(reply, Reply::Refused(_)), "{reply:?}");
     }
     fixture.service().jobs.get(&mail())?.lock.clone().filter(|run| !run.started)
 }
 
-fn wait(fixture: &Fixture, at: u64) -> Option<JobWait> {
-    plan_jobs(fixture, at, at).outlooks[&(web(), mail())].wait.clone()
+fn wait_reason(fixture: &Fixture, at: u64) -> Option<JobWait> {
+    plan_jobs(fixture, at, at).forecasts[&(web(), mail())].wait.clone()
 }
 
 fn report(fixture: &mut Fixture, host: &HostId, report: JobReport) -> Reply {
-    fixture.apply(Act::Report { host: host.clone(), service: web(), report: Report::Job(report) })
+    fixture.apply(Mutation::Report { host: host.clone(), service: web(), report: Report::Job(report) })
 }
 
 fn start(fixture: &mut Fixture, run: &JobRun) -> Reply {
@@ -165,7 +169,7 @@ fn due_time_starts_once() {
         assert_eq!(tick(&mut fixture, at), None, "minute {at}");
     }
     let step = JobStep::Grant { host: h(2), due: minute(10), now: minute(10) };
-    assert_refused(&fixture.apply(Act::Job { service: web(), job: mail(), step }), "not now");
+    assert_refused(&fixture.apply(Mutation::Job { service: web(), job: mail(), step }), "not now");
     assert_eq!(fixture.service().jobs[&mail()].last_success, Some(minute(11)));
 }
 
@@ -173,7 +177,7 @@ fn due_time_starts_once() {
 fn due_time_during_a_run_is_skipped() {
     let (mut fixture, run) = running();
     assert_eq!(tick(&mut fixture, 20), None);
-    assert_refused(&fixture.ask(run_now()), "not now");
+    assert_refused(&fixture.submit(run_now()), "not now");
     succeed(&mut fixture, &run, 12);
     assert_eq!(tick(&mut fixture, 22), None);
     assert_eq!(fixture.service().jobs[&mail()].last_skipped, Some(minute(20)));
@@ -204,7 +208,7 @@ fn lost_host_keeps_the_lock_until_it_is_broken_or_departs() {
     assert_eq!(tick(&mut fixture, 500), None);
     let mut departed = fixture.clone();
     departed.terminate(1);
-    fixture.ask(Request::BreakGrant { lock: Lock::Job(mail()), fence: run.fence });
+    fixture.submit(Request::BreakGrant { lock: Lock::Job(mail()), fence: run.fence });
     for mut fixture in [fixture, departed] {
         assert_eq!(tick(&mut fixture, 500).unwrap().host, h(2));
     }
@@ -222,8 +226,8 @@ fn changed_schedule_starts_from_now() {
 #[test]
 fn leader_with_a_wrong_clock_grants_nothing() {
     let plan = plan_jobs(&scheduled(), 600, 6);
-    assert_eq!(plan.acts, []);
-    assert_eq!(plan.outlooks[&(web(), mail())].wait, Some(JobWait::Clock));
+    assert_eq!(plan.mutations, []);
+    assert_eq!(plan.forecasts[&(web(), mail())].wait, Some(JobWait::Clock));
 }
 
 #[test]
@@ -232,10 +236,10 @@ fn enabling_jobs_runs_no_missed_time() {
     for host in [1, 2] {
         let mut opted_out = enrolment(host, &format!("state-{host}"));
         opted_out.declares.get_mut(&web()).unwrap().declines_jobs = true;
-        fixture.apply(Act::Enrol(opted_out));
+        fixture.apply(Mutation::Enrol(opted_out));
     }
     assert_eq!(tick(&mut fixture, 10), None);
-    assert_eq!(wait(&fixture, 10), Some(JobWait::Disabled));
+    assert_eq!(wait_reason(&fixture, 10), Some(JobWait::Disabled));
     fixture.enrol(2);
     assert_eq!(tick(&mut fixture, 15), None);
     assert_eq!(tick(&mut fixture, 20).unwrap().host, h(2));
@@ -246,7 +250,7 @@ fn migration_and_stop_refuse_a_granted_start() {
     let mut fixture = scheduled();
     let run = tick(&mut fixture, 10).unwrap();
     let mut stopped = fixture.clone();
-    stopped.ask(Request::Stop);
+    stopped.submit(Request::Stop);
     assert_eq!(start(&mut stopped, &run), Reply::Refused(JobWait::Stopped.into()));
     stage(&mut fixture, with_job("m", 10), false);
     fixture.grant_migration(2, "m").unwrap();
@@ -265,7 +269,7 @@ fn downtime_waits_for_a_running_job() {
     );
     succeed(&mut fixture, &run, 1);
     fixture.step(stop).unwrap();
-    assert_eq!(wait(&fixture, 20), Some(JobWait::Downtime));
+    assert_eq!(wait_reason(&fixture, 20), Some(JobWait::Downtime));
 }
 
 #[test]
@@ -283,7 +287,7 @@ fn rise_of_the_floor_waits_for_a_running_job() {
 #[test]
 fn rollback_removes_the_job_without_waiting() {
     let (mut fixture, run) = running();
-    fixture.ask(Request::Rollback);
+    fixture.submit(Request::Rollback);
     fixture.report_staged("a");
     fixture.step(Step::EndStaging { rollout: fixture.active(), dropped: Vec::new() }).unwrap();
     fixture.finish_rollout();
@@ -294,22 +298,22 @@ fn rollback_removes_the_job_without_waiting() {
 }
 
 #[test]
-fn recovery_starts_from_now_and_learns_of_lost_grants() {
+fn recovery_starts_from_now_and_restores_lost_grants() {
     let (_, lost) = running();
     let mut fixture = scheduled();
     let from = Predecessor { cluster: "c1".parse().unwrap(), last: Revision(1), host: h(2), by: by("fire") };
     fixture.fleet.rebuild(RebuildParams {
         from,
         newest: Incarnation(0),
-        drawn: 1,
-        gone: BTreeSet::new(),
+        nonce: 1,
+        lost_hosts: BTreeSet::new(),
         at: minute(25),
     });
-    fixture.report_availability(2, Availability::In, Cause::Surroundings);
+    fixture.report_availability(2, Availability::In, Cause::Infrastructure);
     report(&mut fixture, &h(2), JobReport::Running(Vec::new()));
-    assert_eq!(wait(&fixture, 25), Some(JobWait::Unreported(h(1))));
+    assert_eq!(wait_reason(&fixture, 25), Some(JobWait::Unreported(h(1))));
     report(&mut fixture, &h(1), JobReport::Running(vec![lost.clone()]));
-    assert_eq!(wait(&fixture, 25), Some(JobWait::Running(h(1))));
+    assert_eq!(wait_reason(&fixture, 25), Some(JobWait::Running(h(1))));
     succeed(&mut fixture, &lost, 1);
     assert_eq!(tick(&mut fixture, 25), None);
     assert!(tick(&mut fixture, 30).is_some());
@@ -318,7 +322,7 @@ fn recovery_starts_from_now_and_learns_of_lost_grants() {
 #[test]
 fn job_commands_need_level_5() {
     let fixture = Fixture::serving(1);
-    for act in sample_acts() {
-        assert!(fixture.fleet.check_readable(&act).unwrap_err().to_string().contains("fleet level 5"));
+    for mutation in sample_mutations() {
+        assert!(fixture.fleet.check_readable(&mutation).unwrap_err().to_string().contains("fleet level 5"));
     }
 }

@@ -69,7 +69,7 @@ fn excluded_or_drained_host_is_not_adopted() {
         fixture.finish_change(1);
         fixture.end_wave();
         fixture.enrol(3);
-        fixture.ask(request);
+        fixture.submit(request);
         assert_step_refused(&fixture.step(Step::Adopt { rollout, host: h(3) }), "host not free");
         fixture.report_staged("a");
         assert_step_refused(&fixture.step(Step::Converge { host: h(3) }), "host not free");
@@ -95,7 +95,7 @@ fn restart_and_rollback_adopt_no_joiners() {
     for request in [Request::Restart, Request::Rollback] {
         let mut fixture = Fixture::serving(2);
         fixture.deploy("b");
-        let Reply::Accepted(rollout) = fixture.ask(request.clone()) else { panic!("refused") };
+        let Reply::Accepted(rollout) = fixture.submit(request.clone()) else { panic!("refused") };
         fixture.report_staged("a");
         fixture.step(Step::EndStaging { rollout, dropped: Vec::new() }).unwrap();
         fixture.start_wave(&[1]);

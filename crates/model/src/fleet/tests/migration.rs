@@ -59,11 +59,11 @@ fn replaced_host_needs_its_own_migration() {
     fixture.run_migration(2, "m1", MigrationEnd::Succeeded);
     assert_eq!(fixture.step(Step::EndMigrating { rollout }), Ok(()));
     fixture.finish_rollout();
-    fixture.apply(Act::Depart { host: h(2), evidence: Evidence::Removed(by("it burns")) });
-    fixture.apply(Act::Enrol(enrolment(2, "state-2")));
+    fixture.apply(Mutation::Depart { host: h(2), evidence: Evidence::Removed(by("it burns")) });
+    fixture.apply(Mutation::Enrol(enrolment(2, "state-2")));
     assert_eq!(state(&fixture, "m1", 2), MigrationState::Succeeded, "it is back with its own disk");
-    fixture.apply(Act::Depart { host: h(2), evidence: Evidence::Removed(by("it burns")) });
-    fixture.apply(Act::Enrol(enrolment(2, "another state")));
+    fixture.apply(Mutation::Depart { host: h(2), evidence: Evidence::Removed(by("it burns")) });
+    fixture.apply(Mutation::Enrol(enrolment(2, "another state")));
     assert_eq!(state(&fixture, "m1", 2), MigrationState::Never);
     assert_eq!(state(&fixture, "m1", 1), MigrationState::Succeeded);
 }
@@ -78,10 +78,10 @@ fn replaced_host_does_not_inherit_an_unknown_result() {
     assert!(matches!(state(&fixture, "m1", 2), MigrationState::Unknown { .. }));
     let phase = fixture.rollout(rollout).phase.clone();
     assert!(matches!(phase, RolloutPhase::Halted { why: Halt::MigrationUnknown { .. }, .. }), "{phase}");
-    fixture.apply(Act::Enrol(enrolment(2, "another state")));
+    fixture.apply(Mutation::Enrol(enrolment(2, "another state")));
     assert_eq!(state(&fixture, "m1", 2), MigrationState::Never);
     assert_eq!(fixture.rollout(rollout).phase, RolloutPhase::Migrating, "no verdict is needed any more");
-    assert_refused(&fixture.ask(resolve(Verdict::Succeeded)), "not now");
+    assert_refused(&fixture.submit(resolve(Verdict::Succeeded)), "not now");
 }
 
 #[test]
@@ -89,7 +89,7 @@ fn first_grant_fixes_the_migration_scope() {
     let mut fixture = Fixture::serving(2);
     fixture.push_and_stage("m1");
     fixture.grant_migration(1, "m1").unwrap();
-    fixture.ask(Request::SetPolicy { policy: Policy { migrate: MigratePer::Host, ..policy(1) } });
+    fixture.submit(Request::SetPolicy { policy: Policy { migrate: MigratePer::Host, ..policy(1) } });
     fixture.end_migration(1, MigrationEnd::Succeeded);
     assert_eq!(state(&fixture, "m1", 2), MigrationState::Succeeded);
 }
@@ -103,7 +103,10 @@ fn failure_ends_the_rollout_and_quarantines() {
     assert_eq!(Outcome::FailedInMigration.exit_code(), 1);
     assert_refused(&fixture.push("m1"), "quarantined");
     assert!(
-        fixture.fleet.declaring(&web()).all(|(_, host_service)| host_service.current_id() == Some(&id("a")))
+        fixture
+            .fleet
+            .hosts_declaring(&web())
+            .all(|(_, host_service)| host_service.current_id() == Some(&id("a")))
     );
 }
 
@@ -112,7 +115,7 @@ fn failure_after_abort_still_quarantines() {
     let mut fixture = Fixture::serving(2);
     let rollout = fixture.push_and_stage("m1");
     fixture.grant_migration(1, "m1").unwrap();
-    fixture.ask(Request::Abort { leave: false });
+    fixture.submit(Request::Abort { leave: false });
     assert_eq!(fixture.outcome(rollout), Some(&Outcome::Aborted));
     fixture.end_migration(1, failed());
     assert_refused(&fixture.push("m1"), "quarantined");
@@ -120,24 +123,24 @@ fn failure_after_abort_still_quarantines() {
 
 #[test]
 fn unknown_result_halts_the_rollout() {
-    type Lose = fn(&mut Fixture);
-    let table: &[(&str, Lose)] = &[
+    type LoseResult = fn(&mut Fixture);
+    let table: &[(&str, LoseResult)] = &[
         ("reported", |fixture| drop(fixture.end_migration(1, unknown()))),
         ("terminated", |fixture| drop(fixture.terminate(1))),
-        ("lock broken", |fixture| drop(fixture.ask(Request::BreakMigrationLock))),
+        ("lock broken", |fixture| drop(fixture.submit(Request::BreakMigrationLock))),
     ];
-    for (case, lose) in table {
+    for (case, lose_result) in table {
         let mut fixture = Fixture::serving(2);
         let rollout = fixture.push_and_stage("m1");
         fixture.grant_migration(1, "m1").unwrap();
-        lose(&mut fixture);
+        lose_result(&mut fixture);
         let why = Halt::MigrationUnknown { host: h(1) };
-        let halted = RolloutPhase::Halted { during: Halting::Migrating, why };
+        let halted = RolloutPhase::Halted { during: HaltedPhase::Migrating, why };
         assert_eq!(fixture.rollout(rollout).phase, halted, "{case}");
         assert_eq!(fixture.service().migration_lock, None, "{case}");
         assert!(matches!(state(&fixture, "m1", 2), MigrationState::Unknown { .. }), "{case}");
         assert_step_refused(&fixture.grant_migration(2, "m1"), "no rollout");
-        assert_refused(&fixture.ask(Request::Resume), "not now");
+        assert_refused(&fixture.submit(Request::Resume), "not now");
     }
 }
 
@@ -157,8 +160,8 @@ fn report_with_a_stale_fence_is_refused() {
     fixture.push_and_stage("m1");
     fixture.grant_migration(1, "m1").unwrap();
     let fence = fixture.service().migration_lock.as_ref().unwrap().fence;
-    fixture.ask(Request::BreakMigrationLock);
-    fixture.ask(resolve(Verdict::Retry));
+    fixture.submit(Request::BreakMigrationLock);
+    fixture.submit(resolve(Verdict::Retry));
     fixture.grant_migration(1, "m1").unwrap();
     let end = MigrationEnd::Succeeded;
     assert_refused(
@@ -175,9 +178,9 @@ fn operator_resolves_an_unknown_result() {
     for verdict in [Verdict::Succeeded, Verdict::Failed, Verdict::Retry] {
         let mut fixture = Fixture::serving(2);
         let rollout = fixture.push_and_stage("m1");
-        assert_refused(&fixture.ask(resolve(verdict)), "not now");
+        assert_refused(&fixture.submit(resolve(verdict)), "not now");
         fixture.run_migration(1, "m1", unknown());
-        assert_eq!(fixture.ask(resolve(verdict)), Reply::Done, "{verdict:?}");
+        assert_eq!(fixture.submit(resolve(verdict)), Reply::Done, "{verdict:?}");
         match verdict {
             Verdict::Succeeded => {
                 assert_eq!(fixture.step(Step::EndMigrating { rollout }), Ok(()));
@@ -188,7 +191,7 @@ fn operator_resolves_an_unknown_result() {
             }
             Verdict::Retry => fixture.run_migration(2, "m1", MigrationEnd::Succeeded),
         }
-        assert_refused(&fixture.ask(resolve(verdict)), "not now");
+        assert_refused(&fixture.submit(resolve(verdict)), "not now");
     }
 }
 
@@ -197,11 +200,11 @@ fn unknown_result_also_halts_a_repeated_push() {
     let mut fixture = Fixture::serving(2);
     fixture.push_and_stage("m1");
     fixture.run_migration(1, "m1", unknown());
-    fixture.ask(Request::Abort { leave: false });
+    fixture.submit(Request::Abort { leave: false });
     let rollout = fixture.push_and_stage("m1");
     let why = Halt::MigrationUnknown { host: h(1) };
-    assert_eq!(fixture.rollout(rollout).phase, RolloutPhase::Halted { during: Halting::Migrating, why });
-    fixture.ask(resolve(Verdict::Failed));
+    assert_eq!(fixture.rollout(rollout).phase, RolloutPhase::Halted { during: HaltedPhase::Migrating, why });
+    fixture.submit(resolve(Verdict::Failed));
     assert_eq!(fixture.outcome(rollout), Some(&Outcome::FailedInMigration));
 }
 
@@ -244,7 +247,7 @@ fn failure_on_a_joiner_does_not_quarantine() {
     fixture.report_staged("m1");
     fixture.run_migration(2, "m1", failed());
     assert!(fixture.service().quarantine.is_empty());
-    assert_eq!(fixture.ask(resolve(Verdict::Retry)), Reply::Done);
+    assert_eq!(fixture.submit(resolve(Verdict::Retry)), Reply::Done);
     assert_eq!(fixture.grant_migration(2, "m1"), Ok(()));
 }
 
@@ -259,7 +262,7 @@ fn failure_rolls_changed_hosts_back() {
     fixture.grant(1).unwrap();
     fixture.finish_change(1);
     fixture.run_migration(2, "m1", unknown());
-    assert_eq!(fixture.ask(resolve(Verdict::Failed)), Reply::Done);
+    assert_eq!(fixture.submit(resolve(Verdict::Failed)), Reply::Done);
     let RolloutPhase::RollingBack { by } = fixture.rollout(rollout).phase else { panic!("not rolled back") };
     assert_eq!(fixture.part(by, 1), PartState::Pending, "h1 was changed, and is not forgotten");
 }
@@ -275,7 +278,7 @@ fn abort_with_an_unknown_result_rolls_back() {
     fixture.grant(1).unwrap();
     fixture.finish_change(1);
     fixture.run_migration(2, "m1", unknown());
-    fixture.ask(Request::Abort { leave: false });
+    fixture.submit(Request::Abort { leave: false });
     assert!(matches!(fixture.rollout(rollout).phase, RolloutPhase::RollingBack { .. }));
 }
 
@@ -284,9 +287,9 @@ fn failed_verdict_ends_a_staging_push() {
     let mut fixture = Fixture::serving(2);
     fixture.push_and_stage("m1");
     fixture.run_migration(1, "m1", unknown());
-    fixture.ask(Request::Abort { leave: false });
+    fixture.submit(Request::Abort { leave: false });
     let rollout = fixture.push_accepted("m1");
-    fixture.ask(resolve(Verdict::Failed));
+    fixture.submit(resolve(Verdict::Failed));
     assert_eq!(fixture.outcome(rollout), Some(&Outcome::FailedInMigration));
 }
 
@@ -313,7 +316,7 @@ fn states_are_listed_per_fleet_or_per_host() {
         let mut fixture = Fixture::serving_with(2, Policy { migrate, ..policy(1) });
         fixture.push_and_stage("m1");
         fixture.grant_migration(1, "m1").unwrap();
-        let known = &fixture.service().migrations[&id("m1")];
-        assert_eq!(known.states().collect::<Vec<_>>(), [(expected.as_ref(), &running(1))]);
+        let record = &fixture.service().migrations[&id("m1")];
+        assert_eq!(record.states().collect::<Vec<_>>(), [(expected.as_ref(), &running(1))]);
     }
 }

@@ -49,6 +49,7 @@ pub(super) struct Fixture {
     sequence: u64,
 }
 
+/// The id of host `h<number>`.
 pub(super) fn h(number: u32) -> HostId {
     format!("h{number}").parse().unwrap()
 }
@@ -73,6 +74,7 @@ pub(super) fn release(name: &str) -> Release {
     }
 }
 
+/// The operator `ann`, giving this reason.
 pub(super) fn by(reason: &str) -> Operator {
     Operator::new("ann", reason)
 }
@@ -106,7 +108,7 @@ pub(super) fn enrolment(host: u32, state: &str) -> Enrolment {
         zone: Some("a".into()),
         declares: BTreeMap::from([(web(), declaration())]),
         level: SUPPORTED_LEVEL,
-        obeyed: None,
+        ledger_incarnation: None,
         migrated: Default::default(),
         migrated_before: Default::default(),
         holdings: Default::default(),
@@ -131,7 +133,7 @@ impl Fixture {
 
     pub(super) fn serving_with(hosts: u32, policy: Policy) -> Self {
         let mut fixture = Self::undeployed(hosts);
-        fixture.ask(Request::SetPolicy { policy });
+        fixture.submit(Request::SetPolicy { policy });
         fixture.deploy("a");
         fixture
     }
@@ -139,13 +141,14 @@ impl Fixture {
     /// Hosts that serve `a` at the newest fleet level.
     pub(super) fn at_newest_level(hosts: u32) -> Self {
         let mut fixture = Self::serving(hosts);
-        assert_eq!(fixture.apply(Act::RaiseLevel { level: SUPPORTED_LEVEL }), Reply::Done);
+        assert_eq!(fixture.apply(Mutation::RaiseLevel { level: SUPPORTED_LEVEL }), Reply::Done);
         fixture
     }
 
-    pub(super) fn apply(&mut self, act: Act) -> Reply {
+    pub(super) fn apply(&mut self, mutation: Mutation) -> Reply {
         self.sequence += 1;
-        let command = Command { proposer: "lab".into(), sequence: self.sequence, at: WallTime(1000), act };
+        let command =
+            Command { proposer: "lab".into(), sequence: self.sequence, at: WallTime(1000), mutation };
         self.send(&command)
     }
 
@@ -158,17 +161,17 @@ impl Fixture {
         for host in
             before.hosts.keys().chain(self.fleet.hosts.keys()).filter(|host| !reassigned.contains(host))
         {
-            let known = Assignment { revision, ..before.assignment(host) };
-            assert_eq!(self.fleet.assignment(host), known, "{host} was not reassigned after {command:?}");
+            let expected = Assignment { revision, ..before.assignment(host) };
+            assert_eq!(self.fleet.assignment(host), expected, "{host} was not reassigned after {command:?}");
         }
         crate::test_log::save(revision, command);
         history::record(command, &reply);
-        self.check();
+        self.assert_invariants();
         reply
     }
 
     /// Checks the invariants that must hold after every command.
-    fn check(&self) {
+    fn assert_invariants(&self) {
         for service in self.fleet.services.values() {
             for rollout in [service.active(), service.next()].into_iter().flatten() {
                 assert_eq!(rollout.outcome(), None, "{} has ended but is active or queued", rollout.id);
@@ -178,15 +181,15 @@ impl Fixture {
     }
 
     pub(super) fn enrol(&mut self, host: u32) -> Reply {
-        self.apply(Act::Enrol(enrolment(host, &format!("state-{host}"))))
+        self.apply(Mutation::Enrol(enrolment(host, &format!("state-{host}"))))
     }
 
-    pub(super) fn ask(&mut self, request: Request) -> Reply {
-        self.apply(Act::Ask { service: web(), by: by("because"), request })
+    pub(super) fn submit(&mut self, request: Request) -> Reply {
+        self.apply(Mutation::Request { service: web(), by: by("because"), request })
     }
 
     pub(super) fn push(&mut self, name: &str) -> Reply {
-        self.ask(Request::Push {
+        self.submit(Request::Push {
             release: release(name),
             policy: None,
             provenance: Default::default(),
@@ -203,23 +206,23 @@ impl Fixture {
     }
 
     pub(super) fn report(&mut self, host: u32, report: Report) -> Reply {
-        self.apply(Act::Report { host: h(host), service: web(), report })
+        self.apply(Mutation::Report { host: h(host), service: web(), report })
     }
 
     pub(super) fn step(&mut self, step: Step) -> Result<(), Refusal> {
         let planned_at = self.service().changed;
-        match self.apply(Act::Plan { service: web(), planned_at, steps: vec![step] }) {
+        match self.apply(Mutation::Plan { service: web(), planned_at, steps: vec![step] }) {
             Reply::Planned(mut results) => results.remove(0),
             reply => panic!("a plan was answered with {reply:?}"),
         }
     }
 
     pub(super) fn terminate(&mut self, host: u32) -> Reply {
-        self.apply(Act::Depart { host: h(host), evidence: Evidence::Terminated })
+        self.apply(Mutation::Depart { host: h(host), evidence: Evidence::Terminated })
     }
 
     pub(super) fn mark_silent(&mut self, host: u32) -> Reply {
-        self.apply(Act::Silent { host: h(host) })
+        self.apply(Mutation::MarkSilent { host: h(host) })
     }
 
     pub(super) fn report_out(&mut self, host: u32, cause: Cause) -> Reply {
@@ -233,7 +236,10 @@ impl Fixture {
         cause: Cause,
     ) -> Reply {
         let reason = "it was seen".to_owned();
-        self.report(host, Report::Availability { availability, cause, reason, tail: "".into(), of: None })
+        self.report(
+            host,
+            Report::Availability { availability, cause, reason, tail: "".into(), release: None },
+        )
     }
 
     pub(super) fn service(&self) -> &Service {
@@ -256,6 +262,7 @@ impl Fixture {
         self.rollout(id).outcome()
     }
 
+    /// The host's state in a rollout.
     pub(super) fn part(&self, rollout: RolloutId, host: u32) -> PartState {
         self.rollout(rollout).parts[&h(host)].state
     }
@@ -269,7 +276,7 @@ impl Fixture {
         let hosts: Vec<HostId> = self.fleet.present().map(|(host, _)| host.clone()).collect();
         for host in hosts {
             let report = Report::Staged { release: id(name) };
-            self.apply(Act::Report { host, service: web(), report });
+            self.apply(Mutation::Report { host, service: web(), report });
         }
     }
 
@@ -302,7 +309,7 @@ impl Fixture {
         for &to in phases {
             let fence = self.fence(host);
             let from = self.host_service(host).change.as_ref().unwrap().phase;
-            let reply = self.report(host, Report::Moved { fence, from, to, reason: None });
+            let reply = self.report(host, Report::PhaseChanged { fence, from, to, reason: None });
             assert_eq!(reply, Reply::Done, "h{host} from {from} to {to}");
         }
     }
@@ -314,7 +321,7 @@ impl Fixture {
 
     /// Drains a serving host.
     pub(super) fn drain(&mut self, host: u32) {
-        self.ask(Request::Drain { host: h(host) });
+        self.submit(Request::Drain { host: h(host) });
         self.step(Step::Park { host: h(host) }).unwrap();
         self.report_phases(host, &[PhaseKind::Draining, PhaseKind::Stopping]);
         let fence = self.fence(host);
@@ -347,13 +354,13 @@ impl Fixture {
         assert_eq!(self.report(host, report), Reply::Done, "Stuck report of h{host}");
     }
 
-    /// Rolls all open parts of the active rollout, one host at a time, until it is complete.
+    /// Changes all pending hosts of the active rollout, one at a time, and completes the rollout.
     pub(super) fn finish_rollout(&mut self) {
         let rollout = self.active();
         loop {
-            let open = |part: &Part| part.state == PartState::Pending;
+            let is_pending = |part: &Part| part.state == PartState::Pending;
             let parts = &self.rollout(rollout).parts;
-            let Some((host, part)) = parts.iter().find(|(_, part)| open(part)) else { break };
+            let Some((host, part)) = parts.iter().find(|(_, part)| is_pending(part)) else { break };
             let host = host.clone();
             let wave = part.wave;
             let number: u32 = host.as_str()[1..].parse().unwrap();
@@ -400,7 +407,7 @@ impl Fixture {
 #[track_caller]
 pub(super) fn assert_refused(reply: &Reply, expected: &str) {
     match reply {
-        Reply::Refused(refusal) => assert_eq!(refusal.word(), expected, "{refusal}"),
+        Reply::Refused(refusal) => assert_eq!(refusal.label(), expected, "{refusal}"),
         reply => panic!("expected a refusal ({expected}), not {reply:?}"),
     }
 }
@@ -408,7 +415,7 @@ pub(super) fn assert_refused(reply: &Reply, expected: &str) {
 #[track_caller]
 pub(super) fn assert_step_refused(result: &Result<(), Refusal>, expected: &str) {
     match result {
-        Err(refusal) => assert_eq!(refusal.word(), expected, "{refusal}"),
+        Err(refusal) => assert_eq!(refusal.label(), expected, "{refusal}"),
         Ok(()) => panic!("expected a refusal ({expected})"),
     }
 }

@@ -17,19 +17,19 @@ fn overrides_require_a_reason() {
     ];
     for request in table {
         let mut fixture = Fixture::serving(1);
-        let act = Act::Ask { service: web(), by: by(" "), request: request.clone() };
-        assert_refused(&fixture.apply(act), "reason missing");
+        let mutation = Mutation::Request { service: web(), by: by(" "), request: request.clone() };
+        assert_refused(&fixture.apply(mutation), "reason missing");
     }
 }
 
 #[test]
 fn pause_resume_and_abort_need_a_rollout() {
     for request in [Request::Pause, Request::Resume, Request::Abort { leave: false }] {
-        assert_refused(&Fixture::serving(1).ask(request), "no rollout");
+        assert_refused(&Fixture::serving(1).submit(request), "no rollout");
     }
     let mut fixture = Fixture::serving(1);
     fixture.push_accepted("b");
-    assert_refused(&fixture.ask(Request::Resume), "not now");
+    assert_refused(&fixture.submit(Request::Resume), "not now");
 }
 
 #[test]
@@ -40,14 +40,14 @@ fn pause_revokes_only_unstarted_grants() {
     fixture.grant(1).unwrap();
     fixture.grant(2).unwrap();
     fixture.begin_change(1);
-    fixture.ask(Request::Pause);
+    fixture.submit(Request::Pause);
     assert_eq!(
         (fixture.host_service(2).change.clone(), fixture.part(rollout, 2)),
         (None, PartState::Pending)
     );
     assert_step_refused(&fixture.grant(2), "outdated");
     fixture.finish_change(1);
-    fixture.ask(Request::Resume);
+    fixture.submit(Request::Resume);
     fixture.finish_rollout();
 }
 
@@ -73,7 +73,7 @@ fn early_abort_needs_no_rollback() {
         let mut fixture = Fixture::serving(2);
         prepare(&mut fixture);
         let rollout = fixture.active();
-        assert_eq!(fixture.ask(Request::Abort { leave: false }), Reply::Done, "{case}");
+        assert_eq!(fixture.submit(Request::Abort { leave: false }), Reply::Done, "{case}");
         assert_eq!(fixture.outcome(rollout), Some(&Outcome::Aborted), "{case}");
         assert_eq!((fixture.service().active, fixture.service().mixed), (None, false), "{case}");
         assert!(fixture.service().quarantine.is_empty(), "{case}");
@@ -94,9 +94,9 @@ fn mid_rollout() -> (Fixture, RolloutId) {
 #[test]
 fn abort_rolls_back_and_cannot_be_aborted() {
     let (mut fixture, rollout) = mid_rollout();
-    fixture.ask(Request::Abort { leave: false });
+    fixture.submit(Request::Abort { leave: false });
     assert!(fixture.host_service(2).change.as_ref().unwrap().revert);
-    assert_refused(&fixture.ask(Request::Abort { leave: false }), "busy");
+    assert_refused(&fixture.submit(Request::Abort { leave: false }), "busy");
     fixture.report_phases(2, &[PhaseKind::Reverting]);
     fixture.report_reverted(2);
     fixture.finish_rollout();
@@ -108,7 +108,7 @@ fn abort_rolls_back_and_cannot_be_aborted() {
 #[test]
 fn abort_with_leave_marks_the_fleet_mixed() {
     let (mut fixture, rollout) = mid_rollout();
-    fixture.ask(Request::Abort { leave: true });
+    fixture.submit(Request::Abort { leave: true });
     assert_eq!(fixture.outcome(rollout), Some(&Outcome::Aborted));
     assert!(fixture.service().mixed);
     fixture.finish_change(2);
@@ -119,9 +119,9 @@ fn abort_with_leave_marks_the_fleet_mixed() {
 #[test]
 fn rollback_targets_the_previous_release() {
     let mut fixture = Fixture::serving(2);
-    assert_refused(&fixture.ask(Request::Rollback), "nothing before");
+    assert_refused(&fixture.submit(Request::Rollback), "nothing before");
     fixture.deploy("b");
-    let Reply::Accepted(rollout) = fixture.ask(Request::Rollback) else { panic!("refused") };
+    let Reply::Accepted(rollout) = fixture.submit(Request::Rollback) else { panic!("refused") };
     assert_eq!(fixture.rollout(rollout).target, Some(release("a")));
     fixture.report_staged("a");
     fixture.step(Step::EndStaging { rollout, dropped: Vec::new() }).unwrap();
@@ -134,19 +134,19 @@ fn rollback_targets_the_previous_release() {
 fn rollback_reverts_active_and_drops_queued_push() {
     let (mut fixture, rollout) = mid_rollout();
     let next = fixture.push_accepted("c");
-    let Reply::Accepted(rollback) = fixture.ask(Request::Rollback) else { panic!("refused") };
+    let Reply::Accepted(rollback) = fixture.submit(Request::Rollback) else { panic!("refused") };
     assert_eq!(fixture.rollout(rollout).phase, RolloutPhase::RollingBack { by: rollback });
     assert_eq!((fixture.outcome(next), fixture.service().next), (Some(&Outcome::Aborted), None));
-    assert_eq!(fixture.ask(Request::Rollback), Reply::Joined(rollback));
+    assert_eq!(fixture.submit(Request::Rollback), Reply::Joined(rollback));
 }
 
 #[test]
 fn restart_takes_every_host_through_a_change() {
     let mut fixture = Fixture::undeployed(1);
-    assert_refused(&fixture.ask(Request::Restart), "not now");
+    assert_refused(&fixture.submit(Request::Restart), "not now");
     let mut fixture = Fixture::serving(2);
-    let Reply::Accepted(rollout) = fixture.ask(Request::Restart) else { panic!("refused") };
-    assert_refused(&fixture.ask(Request::Restart), "busy");
+    let Reply::Accepted(rollout) = fixture.submit(Request::Restart) else { panic!("refused") };
+    assert_refused(&fixture.submit(Request::Restart), "busy");
     fixture.step(Step::EndStaging { rollout, dropped: Vec::new() }).unwrap();
     assert_eq!(
         (fixture.part(rollout, 1), fixture.part(rollout, 2)),
@@ -157,28 +157,28 @@ fn restart_takes_every_host_through_a_change() {
     fixture.begin_change(1);
     fixture.report_failed(1);
     assert_eq!(fixture.outcome(rollout), Some(&Outcome::Failed));
-    assert!(fixture.service().quarantine.is_empty(), "it was good before");
+    assert!(fixture.service().quarantine.is_empty(), "a completed release should not be quarantined");
     fixture.report_reverted(1);
 }
 
 #[test]
 fn aborted_restart_does_not_mark_the_fleet_mixed() {
     let mut fixture = Fixture::serving(2);
-    let Reply::Accepted(rollout) = fixture.ask(Request::Restart) else { panic!("refused") };
+    let Reply::Accepted(rollout) = fixture.submit(Request::Restart) else { panic!("refused") };
     fixture.step(Step::EndStaging { rollout, dropped: Vec::new() }).unwrap();
     fixture.start_wave(&[1]);
     fixture.grant(1).unwrap();
     fixture.finish_change(1);
-    assert_eq!(fixture.ask(Request::Abort { leave: true }), Reply::Done);
+    assert_eq!(fixture.submit(Request::Abort { leave: true }), Reply::Done);
     assert_eq!((fixture.outcome(rollout), fixture.service().mixed), (Some(&Outcome::Aborted), false));
 }
 
 #[test]
 fn breaking_a_slot_invalidates_its_fence() {
     let (mut fixture, rollout) = mid_rollout();
-    assert_refused(&fixture.ask(Request::BreakSlot { host: h(3) }), "not now");
+    assert_refused(&fixture.submit(Request::BreakSlot { host: h(3) }), "not now");
     let fence = fixture.fence(2);
-    fixture.ask(Request::BreakSlot { host: h(2) });
+    fixture.submit(Request::BreakSlot { host: h(2) });
     assert_refused(&fixture.report(2, Report::Changed { fence }), "outdated");
     assert_eq!(fixture.part(rollout, 2), PartState::Pending);
 }
@@ -190,35 +190,36 @@ fn break_grant_requires_the_current_fence() {
     let break_grant = |lock, fence| Request::BreakGrant { lock, fence };
     let slot = |n| Lock::SlotOf(h(n));
     // Try another host's fence, and one that was never issued.
-    let Reply::Refused(refusal) = fixture.ask(break_grant(slot(3), fence)) else {
+    let Reply::Refused(refusal) = fixture.submit(break_grant(slot(3), fence)) else {
         panic!("expected a refusal")
     };
-    let held =
+    let held_message =
         format!("assumed the slot of h3 with fence {fence}, but it is held by h2 with fence {fence} now");
-    assert_eq!(refusal.to_string(), held);
+    assert_eq!(refusal.to_string(), held_message);
     // The slot is broken and granted again before the operator confirms.
-    assert_eq!(fixture.ask(break_grant(slot(2), fence)), Reply::Done);
+    assert_eq!(fixture.submit(break_grant(slot(2), fence)), Reply::Done);
     fixture.grant(2).unwrap();
     let new_fence = fixture.fence(2);
     assert_ne!(new_fence, fence);
-    let Reply::Refused(refusal) = fixture.ask(break_grant(slot(2), fence)) else {
+    let Reply::Refused(refusal) = fixture.submit(break_grant(slot(2), fence)) else {
         panic!("expected a refusal")
     };
     assert!(refusal.to_string().ends_with(&format!("held by h2 with fence {new_fence} now")), "{refusal}");
     assert_eq!(fixture.fence(2), new_fence, "the newer grant must survive");
-    assert_eq!(fixture.ask(break_grant(slot(2), new_fence)), Reply::Done);
-    let Reply::Refused(refusal) = fixture.ask(break_grant(Lock::Migration, new_fence)) else {
+    assert_eq!(fixture.submit(break_grant(slot(2), new_fence)), Reply::Done);
+    let Reply::Refused(refusal) = fixture.submit(break_grant(Lock::Migration, new_fence)) else {
         panic!("expected a refusal")
     };
-    let unheld = format!("assumed the migration lock with fence {new_fence}, but it is held by nobody now");
-    assert_eq!(refusal.to_string(), unheld);
+    let free_message =
+        format!("assumed the migration lock with fence {new_fence}, but it is held by nobody now");
+    assert_eq!(refusal.to_string(), free_message);
 }
 
 #[test]
 fn exclude_or_drain_drops_a_pending_host() {
     for request in [Request::Exclude { host: h(3) }, Request::Drain { host: h(3) }] {
         let (mut fixture, rollout) = mid_rollout();
-        fixture.ask(request.clone());
+        fixture.submit(request.clone());
         assert_eq!(fixture.part(rollout, 3), PartState::Dropped, "{request:?}");
         fixture.finish_change(2);
         assert_eq!(fixture.step(Step::Complete { rollout }), Ok(()), "{request:?}");
@@ -229,7 +230,7 @@ fn exclude_or_drain_drops_a_pending_host() {
 fn exclude_or_drain_drops_an_abandoning_host() {
     for request in [Request::Exclude { host: h(2) }, Request::Drain { host: h(2) }] {
         let (mut fixture, rollout) = mid_rollout();
-        fixture.ask(request.clone());
+        fixture.submit(request.clone());
         let fence = fixture.fence(2);
         fixture.report_phases(2, &[PhaseKind::Aborting]);
         fixture.report(2, Report::Abandoned { fence, reason: "drain".into() });
@@ -243,7 +244,7 @@ fn exclude_revokes_an_unstarted_grant() {
     fixture.push_and_stage("b");
     fixture.start_wave(&[1, 2]);
     fixture.grant(1).unwrap();
-    fixture.ask(Request::Exclude { host: h(1) });
+    fixture.submit(Request::Exclude { host: h(1) });
     assert_eq!(fixture.host_service(1).change, None);
     assert_step_refused(&fixture.grant(1), "outdated");
 }
@@ -256,8 +257,8 @@ fn reverting_host_gets_another_turn_after_resume() {
     fixture.grant(1).unwrap();
     fixture.begin_change(1);
     fixture.report_failed(1);
-    fixture.ask(Request::ReleaseQuarantine { release: id("b") });
-    fixture.ask(Request::Resume);
+    fixture.submit(Request::ReleaseQuarantine { release: id("b") });
+    fixture.submit(Request::Resume);
     assert_eq!(fixture.part(rollout, 1), PartState::Changing);
     fixture.report_reverted(1);
     assert_eq!(fixture.part(rollout, 1), PartState::Pending);
@@ -267,8 +268,8 @@ fn reverting_host_gets_another_turn_after_resume() {
 fn pause_keeps_maintenance_grants() {
     let mut fixture = Fixture::serving_with(3, policy(2));
     fixture.push_and_stage("b");
-    fixture.ask(Request::Drain { host: h(3) });
+    fixture.submit(Request::Drain { host: h(3) });
     fixture.step(Step::Park { host: h(3) }).unwrap();
-    fixture.ask(Request::Pause);
-    assert!(fixture.host_service(3).change.is_some(), "an operator waits for the host");
+    fixture.submit(Request::Pause);
+    assert!(fixture.host_service(3).change.is_some(), "a pause should not revoke the grant for a drain");
 }

@@ -3,7 +3,7 @@
 use super::*;
 use crate::definition::{Definition, ServiceDefinition};
 
-fn named(id: &str, application: &str) -> Release {
+fn app_release(id: &str, application: &str) -> Release {
     let service =
         ServiceDefinition { name: web(), line: 1, keys: BTreeMap::new(), soak: std::time::Duration::ZERO };
     let name = Some(application.parse().unwrap());
@@ -14,7 +14,7 @@ fn named(id: &str, application: &str) -> Release {
 fn push(fixture: &mut Fixture, release: Release, rename_from: Option<&str>) -> Reply {
     let rename_from = rename_from.map(|name| name.parse().unwrap());
     let options = PushOptions { rename_from, ..PushOptions::default() };
-    fixture.ask(Request::Push { release, policy: None, provenance: Provenance::default(), options })
+    fixture.submit(Request::Push { release, policy: None, provenance: Provenance::default(), options })
 }
 
 fn deploy(fixture: &mut Fixture, release: &Release, rename_from: Option<&str>) -> RolloutId {
@@ -28,38 +28,39 @@ fn deploy(fixture: &mut Fixture, release: &Release, rename_from: Option<&str>) -
 
 pub(super) fn shop() -> Fixture {
     let mut fixture = Fixture::at_newest_level(1);
-    deploy(&mut fixture, &named("b", "shop"), None);
+    deploy(&mut fixture, &app_release("b", "shop"), None);
     fixture
 }
 
-fn is_foreign(reply: &Reply) -> bool {
+fn is_wrong_application(reply: &Reply) -> bool {
     matches!(reply, Reply::Refused(Refusal::Rejected(Rejection::OtherApplication { .. })))
 }
 
 #[test]
 fn other_application_is_refused() {
     let mut fixture = shop();
-    assert!(is_foreign(&push(&mut fixture, named("c", "wiki"), None)));
-    assert!(is_foreign(&push(&mut fixture, named("c", "wiki"), Some("blog"))));
-    deploy(&mut fixture, &named("d", "shop"), None);
+    assert!(is_wrong_application(&push(&mut fixture, app_release("c", "wiki"), None)));
+    assert!(is_wrong_application(&push(&mut fixture, app_release("c", "wiki"), Some("blog"))));
+    deploy(&mut fixture, &app_release("d", "shop"), None);
 }
 
 #[test]
 fn first_of_two_racing_pushes_wins() {
     let mut fixture = Fixture::at_newest_level(1);
-    assert!(matches!(push(&mut fixture, named("b", "shop"), None), Reply::Accepted(_)));
-    assert!(is_foreign(&push(&mut fixture, named("c", "wiki"), None)));
+    assert!(matches!(push(&mut fixture, app_release("b", "shop"), None), Reply::Accepted(_)));
+    assert!(is_wrong_application(&push(&mut fixture, app_release("c", "wiki"), None)));
 }
 
 #[test]
 fn channel_records_the_refusal() {
     let mut fixture = shop();
-    let found = Found::Release { release: named("c", "wiki"), provenance: Provenance::default() };
-    fixture.ask(Request::Follow(ChannelReading {
+    let content =
+        ResolvedContent::Release { release: app_release("c", "wiki"), provenance: Provenance::default() };
+    fixture.submit(Request::Follow(ChannelReading {
         channel: "s3://a/b".into(),
         before: None,
-        mark: "c".into(),
-        found,
+        fingerprint: "c".into(),
+        content,
     }));
     assert_eq!(fixture.service().active, None);
     assert!(fixture.service().channels["s3://a/b"].refused.as_ref().unwrap().contains("application shop"));
@@ -68,19 +69,19 @@ fn channel_records_the_refusal() {
 #[test]
 fn rollback_undoes_a_rename() {
     let mut fixture = shop();
-    deploy(&mut fixture, &named("c", "store"), Some("shop"));
-    assert!(is_foreign(&push(&mut fixture, named("d", "shop"), None)));
-    assert!(matches!(fixture.ask(Request::Rollback), Reply::Accepted(_)));
-    assert!(is_foreign(&push(&mut fixture, named("e", "store"), None)));
+    deploy(&mut fixture, &app_release("c", "store"), Some("shop"));
+    assert!(is_wrong_application(&push(&mut fixture, app_release("d", "shop"), None)));
+    assert!(matches!(fixture.submit(Request::Rollback), Reply::Accepted(_)));
+    assert!(is_wrong_application(&push(&mut fixture, app_release("e", "store"), None)));
 }
 
 #[test]
 fn adding_or_dropping_a_name_warns() {
     let mut fixture = Fixture::at_newest_level(1);
-    let added = deploy(&mut fixture, &named("b", "shop"), None);
+    let added = deploy(&mut fixture, &app_release("b", "shop"), None);
     assert!(matches!(fixture.rollout(added).warnings[..], [Warning::FirstName { .. }]));
-    let kept = deploy(&mut fixture, &named("c", "shop"), None);
-    assert_eq!(fixture.rollout(kept).warnings, []);
+    let same_name = deploy(&mut fixture, &app_release("c", "shop"), None);
+    assert_eq!(fixture.rollout(same_name).warnings, []);
     let dropped = deploy(&mut fixture, &release("d"), None);
     assert!(matches!(fixture.rollout(dropped).warnings[..], [Warning::NameDropped { .. }]));
 }
@@ -88,8 +89,10 @@ fn adding_or_dropping_a_name_warns() {
 #[test]
 fn name_needs_level_5() {
     let mut fixture = Fixture::serving(1);
-    fixture.apply(Act::RaiseLevel { level: LEVEL_4 });
-    let Reply::Refused(refusal) = push(&mut fixture, named("b", "shop"), None) else { panic!("accepted") };
+    fixture.apply(Mutation::RaiseLevel { level: LEVEL_4 });
+    let Reply::Refused(refusal) = push(&mut fixture, app_release("b", "shop"), None) else {
+        panic!("accepted")
+    };
     let text = refusal.to_string();
     assert!(text.contains("the key \"name\"") && text.contains("delete the key"), "{text}");
 }

@@ -2,18 +2,18 @@
 
 use super::*;
 
-fn command(proposer: &str, sequence: u64, act: Act) -> Command {
-    Command { proposer: proposer.into(), sequence, at: WallTime(1), act }
+fn command(proposer: &str, sequence: u64, mutation: Mutation) -> Command {
+    Command { proposer: proposer.into(), sequence, at: WallTime(1), mutation }
 }
 
-fn push(name: &str) -> Act {
+fn push(name: &str) -> Mutation {
     let request = Request::Push {
         release: release(name),
         policy: None,
         provenance: Default::default(),
         options: Default::default(),
     };
-    Act::Ask { service: web(), by: by(""), request }
+    Mutation::Request { service: web(), by: by(""), request }
 }
 
 #[test]
@@ -22,7 +22,7 @@ fn duplicate_proposal_returns_the_cached_reply() {
     let proposal = command("ci", 7, push("b"));
     let first = fixture.send(&proposal);
     assert!(matches!(first, Reply::Accepted(_)), "{first:?}");
-    fixture.ask(Request::Abort { leave: false });
+    fixture.submit(Request::Abort { leave: false });
     let before = fixture.fleet.clone();
     assert_eq!(fixture.send(&proposal), first);
     assert_eq!(fixture.fleet, Fleet { revision: fixture.fleet.revision, ..before });
@@ -31,7 +31,7 @@ fn duplicate_proposal_returns_the_cached_reply() {
 #[test]
 fn refusals_are_cached_too() {
     let mut fixture = Fixture::undeployed(1);
-    let proposal = command("ci", 1, Act::Silent { host: h(2) });
+    let proposal = command("ci", 1, Mutation::MarkSilent { host: h(2) });
     let first = fixture.send(&proposal);
     assert_refused(&first, "unknown host");
     fixture.enrol(2);
@@ -52,7 +52,7 @@ fn proposals_may_arrive_out_of_order() {
     let mut fixture = Fixture::undeployed(1);
     for sequence in [3, 1, 2] {
         assert_eq!(
-            fixture.send(&command("ci", sequence, Act::Silent { host: h(1) })),
+            fixture.send(&command("ci", sequence, Mutation::MarkSilent { host: h(1) })),
             Reply::Done,
             "{sequence}"
         );
@@ -63,10 +63,10 @@ fn proposals_may_arrive_out_of_order() {
 fn duplicate_with_an_evicted_reply_is_refused() {
     let mut fixture = Fixture::undeployed(1);
     for sequence in 1..=200 {
-        fixture.send(&command("ci", sequence, Act::Silent { host: h(1) }));
+        fixture.send(&command("ci", sequence, Mutation::MarkSilent { host: h(1) }));
     }
-    assert_refused(&fixture.send(&command("ci", 3, Act::Silent { host: h(1) })), "outdated");
-    assert_eq!(fixture.send(&command("ci", 200, Act::Silent { host: h(1) })), Reply::Done);
+    assert_refused(&fixture.send(&command("ci", 3, Mutation::MarkSilent { host: h(1) })), "outdated");
+    assert_eq!(fixture.send(&command("ci", 200, Mutation::MarkSilent { host: h(1) })), Reply::Done);
 }
 
 #[test]

@@ -23,17 +23,17 @@ fn failed_release_is_rolled_back_and_quarantined() {
     assert_eq!(fixture.service().quarantine[&id("b")].rollout, Some(rollout));
     assert_refused(&fixture.push("b"), "quarantined");
     assert_eq!(fixture.service().last_completed(), Some(&release("a")));
-    assert!(!fixture.service().wanted().contains(&&release("b")));
+    assert!(!fixture.service().wanted_releases().contains(&&release("b")));
 }
 
 #[test]
 fn lifting_a_quarantine_requires_a_reason() {
     let (mut fixture, _) = quarantined();
     let request = Request::ReleaseQuarantine { release: id("b") };
-    let without_reason = Act::Ask { service: web(), by: by(""), request: request.clone() };
+    let without_reason = Mutation::Request { service: web(), by: by(""), request: request.clone() };
     assert_refused(&fixture.apply(without_reason), "reason missing");
-    assert_eq!(fixture.ask(request.clone()), Reply::Done);
-    assert_refused(&fixture.ask(request), "not now");
+    assert_eq!(fixture.submit(request.clone()), Reply::Done);
+    assert_refused(&fixture.submit(request), "not now");
     assert_eq!(fixture.host_service(1).failed, None);
     fixture.deploy("b");
 }
@@ -47,7 +47,7 @@ fn quarantined_release_gets_no_slot() {
     fixture.begin_change(1);
     fixture.report_failed(1);
     assert_step_refused(&fixture.grant(2), "outdated");
-    assert_refused(&fixture.ask(Request::Resume), "not now");
+    assert_refused(&fixture.submit(Request::Resume), "not now");
 }
 
 #[test]
@@ -75,10 +75,10 @@ fn queued_push_of_a_failed_release_fails() {
     fixture.grant(1).unwrap();
     fixture.begin_change(1);
     fixture.push_accepted("c");
-    let again = fixture.push_accepted("b");
+    let repeated = fixture.push_accepted("b");
     fixture.report_failed(1);
     assert!(matches!(fixture.rollout(first).phase, RolloutPhase::RollingBack { .. }));
-    assert_eq!(fixture.outcome(again), Some(&Outcome::Failed));
+    assert_eq!(fixture.outcome(repeated), Some(&Outcome::Failed));
     assert_eq!(fixture.service().next, None);
 }
 
@@ -92,7 +92,7 @@ fn last_completed_release_is_not_quarantined() {
     fixture.begin_change(2);
     fixture.report_failed(2);
     assert_eq!(fixture.outcome(rollout), Some(&Outcome::Failed));
-    assert!(fixture.service().quarantine.is_empty(), "there would be nothing to go back to");
+    assert!(fixture.service().quarantine.is_empty(), "a quarantine would leave no rollback target");
     fixture.report_reverted(2);
     assert_eq!(fixture.host_service(2).failed.as_ref().map(|(failed, _)| failed), Some(&id("a")));
 }
@@ -135,15 +135,15 @@ fn repeated_push_fails_with_the_original() {
         fixture.grant(1).unwrap();
         fixture.begin_change(1);
         fixture.push_and_stage("c");
-        let again = fixture.push_accepted("b");
+        let repeated = fixture.push_accepted("b");
         if staged {
             fixture.report_staged("b");
-            fixture.step(Step::EndStaging { rollout: again, dropped: Vec::new() }).unwrap();
+            fixture.step(Step::EndStaging { rollout: repeated, dropped: Vec::new() }).unwrap();
         }
         fixture.report_failed(1);
-        let rolls_back = matches!(fixture.rollout(again).phase, RolloutPhase::RollingBack { .. });
+        let rolls_back = matches!(fixture.rollout(repeated).phase, RolloutPhase::RollingBack { .. });
         assert_eq!(
-            (rolls_back, fixture.outcome(again).cloned()),
+            (rolls_back, fixture.outcome(repeated).cloned()),
             (staged, (!staged).then_some(Outcome::Failed))
         );
     }
@@ -157,10 +157,10 @@ fn unstarted_repeated_push_fails_without_rollback() {
     fixture.grant(1).unwrap();
     fixture.begin_change(1);
     fixture.push_and_stage("c");
-    fixture.ask(Request::Abort { leave: false });
-    let again = fixture.push_accepted("b");
-    assert_eq!(fixture.active(), again);
+    fixture.submit(Request::Abort { leave: false });
+    let repeated = fixture.push_accepted("b");
+    assert_eq!(fixture.active(), repeated);
     fixture.report_failed(1);
-    assert_eq!(fixture.outcome(again), Some(&Outcome::Failed), "there is nothing to roll back");
+    assert_eq!(fixture.outcome(repeated), Some(&Outcome::Failed), "there is nothing to roll back");
     assert_eq!(fixture.service().active, None);
 }

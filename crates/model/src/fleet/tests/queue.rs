@@ -9,7 +9,8 @@ fn push_to_an_unknown_service_is_refused() {
     fixture.enrol(1);
     fixture.terminate(1);
     assert_refused(&fixture.push("a"), "unknown service");
-    let pause = Act::Ask { service: "wbe".parse().unwrap(), by: by("because"), request: Request::Pause };
+    let pause =
+        Mutation::Request { service: "wbe".parse().unwrap(), by: by("because"), request: Request::Pause };
     let Reply::Refused(refusal) = fixture.apply(pause) else { panic!("expected a refusal") };
     assert_eq!(refusal.to_string(), "no host declares service wbe; declared are: web");
 }
@@ -24,7 +25,7 @@ fn repeated_push_joins_its_rollout() {
     let next = fixture.push_accepted("c");
     assert_eq!(fixture.push("c"), Reply::Joined(next), "waiting");
     let newer = fixture.push_accepted("b");
-    assert_ne!(newer, active, "c was the target, so b is a new one");
+    assert_ne!(newer, active, "c was the latest target, so pushing b should create a new rollout");
 }
 
 #[test]
@@ -33,7 +34,7 @@ fn release_identity_ignores_the_source() {
     let active = fixture.push_accepted("b");
     let moved = Release { source: "/elsewhere/b".into(), ..release("b") };
     assert_eq!(
-        fixture.ask(Request::Push {
+        fixture.submit(Request::Push {
             release: moved,
             policy: None,
             provenance: Default::default(),
@@ -53,9 +54,9 @@ fn rollout_keeps_the_provenance_of_its_first_push() {
         provenance: provenance_of(rev),
         options: Default::default(),
     };
-    let Reply::Accepted(active) = fixture.ask(push("1a2b")) else { panic!("not accepted") };
+    let Reply::Accepted(active) = fixture.submit(push("1a2b")) else { panic!("not accepted") };
     assert_eq!(fixture.rollout(active).provenance, provenance_of("1a2b"));
-    assert_eq!(fixture.ask(push("3c4d")), Reply::Joined(active));
+    assert_eq!(fixture.submit(push("3c4d")), Reply::Joined(active));
     assert_eq!(fixture.rollout(active).provenance, provenance_of("1a2b"), "unchanged by the second push");
 }
 
@@ -72,7 +73,7 @@ fn completed_release_is_pushed_to_lagging_hosts() {
 
 #[test]
 fn successor_drops_excluded_and_drained_hosts() {
-    for out in [Request::Exclude { host: h(1) }, Request::Drain { host: h(1) }] {
+    for take_out in [Request::Exclude { host: h(1) }, Request::Drain { host: h(1) }] {
         for (mut fixture, expected) in
             [(Fixture::serving(2), PartState::Changed), (Fixture::at_newest_level(2), PartState::Dropped)]
         {
@@ -81,10 +82,10 @@ fn successor_drops_excluded_and_drained_hosts() {
             fixture.start_wave(&[1]);
             fixture.grant(1).unwrap();
             fixture.finish_change(1);
-            fixture.ask(out.clone());
+            fixture.submit(take_out.clone());
             fixture.report_staged("a");
             fixture.step(Step::EndStaging { rollout, dropped: Vec::new() }).unwrap();
-            assert_eq!(fixture.part(rollout, 1), expected, "{out:?} at level {}", fixture.fleet.level);
+            assert_eq!(fixture.part(rollout, 1), expected, "{take_out:?} at level {}", fixture.fleet.level);
         }
     }
 }
@@ -94,12 +95,12 @@ fn pause_holds_the_successor_too() {
     let mut fixture = Fixture::serving(2);
     let old = fixture.push_and_stage("b");
     fixture.start_wave(&[1, 2]);
-    assert_eq!(fixture.ask(Request::Pause), Reply::Done);
+    assert_eq!(fixture.submit(Request::Pause), Reply::Done);
     let new = fixture.push_accepted("c");
     fixture.report_staged("c");
     assert_step_refused(&fixture.step(Step::EndStaging { rollout: new, dropped: Vec::new() }), "busy");
     assert_eq!(fixture.active(), old);
-    assert_eq!(fixture.ask(Request::Resume), Reply::Done);
+    assert_eq!(fixture.submit(Request::Resume), Reply::Done);
     assert_eq!(fixture.step(Step::EndStaging { rollout: new, dropped: Vec::new() }), Ok(()));
     assert_eq!(fixture.outcome(old), Some(&Outcome::Superseded { by: new }));
 }
@@ -116,7 +117,7 @@ fn newer_push_supersedes_once_fully_staged() {
     let new = fixture.push_accepted("c");
     assert_eq!(fixture.rollout(new).phase, RolloutPhase::Staging);
     assert_step_refused(&fixture.step(Step::EndStaging { rollout: new, dropped: Vec::new() }), "not staged");
-    assert_eq!(fixture.active(), old, "the old one goes on meanwhile");
+    assert_eq!(fixture.active(), old, "the old rollout should continue while the new one stages");
     fixture.report_staged("c");
     assert_eq!(fixture.step(Step::EndStaging { rollout: new, dropped: Vec::new() }), Ok(()));
     assert_eq!(fixture.outcome(old), Some(&Outcome::Superseded { by: new }));
@@ -126,7 +127,10 @@ fn newer_push_supersedes_once_fully_staged() {
     assert_eq!(fixture.host_service(2).current_id(), Some(&id("b")), "a host in mid-step finishes");
     fixture.finish_rollout();
     assert!(
-        fixture.fleet.declaring(&web()).all(|(_, host_service)| host_service.current_id() == Some(&id("c")))
+        fixture
+            .fleet
+            .hosts_declaring(&web())
+            .all(|(_, host_service)| host_service.current_id() == Some(&id("c")))
     );
 }
 
@@ -135,13 +139,16 @@ fn successor_recomputes_parts_on_takeover() {
     let mut fixture = Fixture::serving(2);
     fixture.push_and_stage("b");
     fixture.start_wave(&[1, 2]);
-    let back = fixture.push_accepted("a");
-    assert_eq!(fixture.part(back, 1), PartState::Changed);
+    let successor = fixture.push_accepted("a");
+    assert_eq!(fixture.part(successor, 1), PartState::Changed);
     fixture.grant(1).unwrap();
     fixture.finish_change(1);
     fixture.report_staged("a");
-    fixture.step(Step::EndStaging { rollout: back, dropped: Vec::new() }).unwrap();
-    assert_eq!((fixture.part(back, 1), fixture.part(back, 2)), (PartState::Pending, PartState::Changed));
+    fixture.step(Step::EndStaging { rollout: successor, dropped: Vec::new() }).unwrap();
+    assert_eq!(
+        (fixture.part(successor, 1), fixture.part(successor, 2)),
+        (PartState::Pending, PartState::Changed)
+    );
     fixture.finish_rollout();
     assert_eq!(fixture.host_service(1).current_id(), Some(&id("a")));
 }
@@ -243,7 +250,7 @@ fn restaging_resets_the_deadline() {
         fixture.run_migration(1, "m1", MigrationEnd::Succeeded);
         assert_eq!(fixture.rollout(next).phase, RolloutPhase::Queued, "it waited for the migration");
         if promoted {
-            fixture.ask(Request::Abort { leave: true });
+            fixture.submit(Request::Abort { leave: true });
         } else {
             fixture.step(Step::EndMigrating { rollout: migrating }).unwrap();
         }
@@ -261,7 +268,7 @@ fn queued_push_can_be_halted_and_resumed() {
     let why = Halt::NotStaged { hosts: vec![(h(1), "no space".into())] };
     fixture.step(Step::Halt { rollout: next, why }).unwrap();
     assert_eq!(fixture.service().next, Some(next));
-    assert_eq!(fixture.ask(Request::Resume), Reply::Done);
+    assert_eq!(fixture.submit(Request::Resume), Reply::Done);
     assert_eq!(fixture.rollout(next).phase, RolloutPhase::Staging);
     fixture.finish_rollout();
     assert_eq!(fixture.active(), next);
@@ -275,7 +282,7 @@ fn abort_reverts_a_superseded_first_rollout() {
     fixture.grant(1).unwrap();
     fixture.finish_change(1);
     let rollout = fixture.push_and_stage("b");
-    fixture.ask(Request::Abort { leave: false });
+    fixture.submit(Request::Abort { leave: false });
     assert!(matches!(fixture.rollout(rollout).phase, RolloutPhase::RollingBack { .. }), "h1 still runs a");
     fixture.finish_rollout();
     assert_eq!(
@@ -305,10 +312,10 @@ fn resume_applies_to_the_active_rollout_first() {
     let active = fixture.push_and_stage("b");
     let next = fixture.push_accepted("c");
     fixture.step(Step::Halt { rollout: next, why: Halt::NotStaged { hosts: Vec::new() } }).unwrap();
-    fixture.ask(Request::Pause);
-    assert_eq!(fixture.ask(Request::Resume), Reply::Done);
+    fixture.submit(Request::Pause);
+    assert_eq!(fixture.submit(Request::Resume), Reply::Done);
     assert_eq!(fixture.rollout(active).paused, None);
     assert!(matches!(fixture.rollout(next).phase, RolloutPhase::Halted { .. }));
-    assert_eq!(fixture.ask(Request::Resume), Reply::Done);
+    assert_eq!(fixture.submit(Request::Resume), Reply::Done);
     assert_eq!(fixture.rollout(next).phase, RolloutPhase::Staging);
 }

@@ -5,15 +5,15 @@ use super::*;
 fn undeclare(fixture: &mut Fixture, host: u32) {
     let mut enrolment = enrolment(host, &format!("state-{host}"));
     enrolment.declares.clear();
-    assert_eq!(fixture.apply(Act::Enrol(enrolment)), Reply::Done);
+    assert_eq!(fixture.apply(Mutation::Enrol(enrolment)), Reply::Done);
 }
 
 fn remove(fixture: &mut Fixture, hosts: &[u32]) -> Reply {
     let hosts = hosts.iter().copied().map(h).collect();
-    fixture.ask(Request::Remove(RemovalRequest { hosts, deletes_data: true }))
+    fixture.submit(Request::Remove(RemovalRequest { hosts, deletes_data: true }))
 }
 
-fn is_due(fixture: &Fixture, host: u32) -> bool {
+fn has_pending_removal(fixture: &Fixture, host: u32) -> bool {
     !fixture.fleet.assignment(&h(host)).removals.is_empty()
 }
 
@@ -32,7 +32,7 @@ fn removal_is_refused_while_declared_or_rolling_out() {
     assert_eq!(remove(&mut fixture, &[]), Reply::Refused(declared.into()));
     fixture.push_accepted("b");
     assert!(matches!(remove(&mut fixture, &[1]), Reply::Refused(Refusal::Busy { .. })));
-    assert!(!is_due(&fixture, 1));
+    assert!(!has_pending_removal(&fixture, 1));
 }
 
 #[test]
@@ -41,7 +41,7 @@ fn removal_from_one_host_keeps_the_service() {
     undeclare(&mut fixture, 1);
     assert_eq!(remove(&mut fixture, &[1]), Reply::Done);
     assert_eq!(fixture.fleet.assignment(&h(1)).removals[&web()].releases, [id("a")].into());
-    assert!(!is_due(&fixture, 2));
+    assert!(!has_pending_removal(&fixture, 2));
     assert_eq!(fixture.service().last_completed(), Some(&release("a")));
 }
 
@@ -49,8 +49,8 @@ fn removal_from_one_host_keeps_the_service() {
 fn removal_keeps_floor_migrations_quarantines_and_policy() {
     let mut fixture = Fixture::at_newest_level(1);
     fixture.deploy("m1");
-    fixture.ask(Request::Quarantine { release: id("a") });
-    fixture.ask(Request::SetPolicy { policy: policy(3) });
+    fixture.submit(Request::Quarantine { release: id("a") });
+    fixture.submit(Request::SetPolicy { policy: policy(3) });
     undeclare(&mut fixture, 1);
     fixture.fleet.services.get_mut(&web()).unwrap().database.floor.generation = 2;
     let before = fixture.service().clone();
@@ -72,10 +72,10 @@ fn declaring_the_service_again_cancels_the_deletion() {
     let mut fixture = Fixture::at_newest_level(1);
     undeclare(&mut fixture, 1);
     remove(&mut fixture, &[]);
-    assert!(is_due(&fixture, 1));
+    assert!(has_pending_removal(&fixture, 1));
     fixture.enrol(1);
     undeclare(&mut fixture, 1);
-    assert!(!is_due(&fixture, 1));
+    assert!(!has_pending_removal(&fixture, 1));
 }
 
 #[test]
@@ -87,7 +87,7 @@ fn report_ends_only_its_own_removal() {
         fixture.fleet.revision
     });
     for id in requests {
-        assert!(is_due(&fixture, 1));
+        assert!(has_pending_removal(&fixture, 1));
         fixture.report(1, Report::Removal { id, state: RemovalState::Done { kept: Vec::new() } });
     }
     assert!(fixture.service().removals.is_empty());
@@ -106,8 +106,8 @@ fn recovery_keeps_only_finished_removals() {
     let mut fixture = Fixture::at_newest_level(2);
     undeclare(&mut fixture, 2);
     remove_leaving_data(&mut fixture);
-    assert!(is_due(&fixture, 2));
+    assert!(has_pending_removal(&fixture, 2));
     rebuild::rebuild_cluster(&mut fixture);
-    assert!(!is_due(&fixture, 2));
+    assert!(!has_pending_removal(&fixture, 2));
     assert!(fixture.service().removals[&h(1)].is_done());
 }

@@ -6,16 +6,16 @@ use crate::policy::MigratePer;
 #[test]
 fn empty_host_stops_counting_only_before_first_release() {
     let mut fixture = Fixture::undeployed(2);
-    fixture.report(1, Report::Runs { release: Some(release("z")) });
-    assert!(!fixture.host_service(1).counted, "it was never in service");
-    fixture.report_availability(1, Availability::In, Cause::Surroundings);
+    fixture.report(1, Report::CurrentRelease { release: Some(release("z")) });
+    assert!(!fixture.host_service(1).counted, "h1 was never in service");
+    fixture.report_availability(1, Availability::In, Cause::Infrastructure);
     assert!(fixture.host_service(1).counted);
-    fixture.report(1, Report::Runs { release: Some(release("y")) });
-    assert!(fixture.host_service(1).counted, "it runs something");
-    fixture.report(1, Report::Runs { release: None });
+    fixture.report(1, Report::CurrentRelease { release: Some(release("y")) });
+    assert!(fixture.host_service(1).counted, "h1 still runs a release");
+    fixture.report(1, Report::CurrentRelease { release: None });
     assert!(!fixture.host_service(1).counted, "no release has completed yet");
     let mut fixture = Fixture::serving(2);
-    fixture.report(1, Report::Runs { release: None });
+    fixture.report(1, Report::CurrentRelease { release: None });
     assert!(fixture.host_service(1).counted, "h1 lacks the completed release");
 }
 
@@ -27,8 +27,8 @@ fn host_admitted_without_a_release_counts_as_out() {
     fixture.grant(1).unwrap();
     fixture.finish_change(1);
     fixture.drain(1);
-    fixture.ask(Request::Abort { leave: false });
-    fixture.ask(Request::Admit { host: h(1) });
+    fixture.submit(Request::Abort { leave: false });
+    fixture.submit(Request::Admit { host: h(1) });
     assert_eq!(fixture.host_service(1).change.as_ref().unwrap().to, None, "the first release is rolled back");
     fixture.finish_change(1);
     assert_eq!(
@@ -47,7 +47,7 @@ fn unchanged_availability_records_no_event() {
     fixture.finish_change(1);
     fixture.report_out(2, Cause::Release);
     let before = fixture.fleet.events.len();
-    assert_eq!(fixture.report_availability(1, Availability::In, Cause::Surroundings), Reply::Done);
+    assert_eq!(fixture.report_availability(1, Availability::In, Cause::Infrastructure), Reply::Done);
     assert_eq!(fixture.report_out(2, Cause::Release), Reply::Done);
     assert_eq!(fixture.fleet.events.len(), before);
 }
@@ -60,7 +60,7 @@ fn staging_errors_are_bounded() {
         let reason = "no space".to_owned();
         fixture.report(1, Report::NotStaged { release, reason });
     }
-    let kept: Vec<_> = fixture.host_service(1).stage_trouble.keys().map(ToString::to_string).collect();
+    let kept: Vec<_> = fixture.host_service(1).staging_errors.keys().map(ToString::to_string).collect();
     assert_eq!((kept.len(), kept[0].as_str()), (16, "r14"));
 }
 
@@ -71,14 +71,14 @@ fn repeated_setbacks_do_not_halt_a_rollback() {
     fixture.start_wave(&[1]);
     fixture.grant(1).unwrap();
     fixture.finish_change(1);
-    fixture.ask(Request::Abort { leave: false });
+    fixture.submit(Request::Abort { leave: false });
     let rollback = fixture.active();
     fixture.start_wave(&[1]);
     for _ in 0..6 {
         fixture.grant(1).unwrap();
         fixture.begin_change(1);
         let fence = fixture.fence(1);
-        fixture.report(1, Report::Failed { fence, failure: failure(Cause::Surroundings) });
+        fixture.report(1, Report::Failed { fence, failure: failure(Cause::Infrastructure) });
         fixture.report_reverted(1);
         assert_eq!(fixture.rollout(rollback).phase, RolloutPhase::Rolling, "the rollback keeps retrying");
     }
@@ -94,7 +94,7 @@ fn release_failure_is_final_and_not_a_setback() {
     fixture.report_failed(1);
     fixture.report_reverted(1);
     assert_eq!((fixture.host_service(1).abandoned, fixture.host_service(1).setbacks), (0, 0));
-    fixture.report(1, Report::Runs { release: Some(release("b")) });
+    fixture.report(1, Report::CurrentRelease { release: Some(release("b")) });
     assert_eq!(fixture.part(rollout, 1), PartState::Failed, "a manual start does not clear the failure");
 }
 
@@ -143,10 +143,14 @@ fn rollback_continues_after_a_host_migration_fails() {
         if matches!(end, MigrationEnd::Unknown { .. }) {
             assert!(matches!(fixture.rollout(rollback).phase, RolloutPhase::Halted { .. }));
             let verdict = Verdict::Failed;
-            fixture.ask(Request::ResolveMigration { release: id("m1"), verdict });
+            fixture.submit(Request::ResolveMigration { release: id("m1"), verdict });
         }
         assert_eq!(fixture.part(rollback, 3), PartState::Failed, "{end:?}");
-        assert_eq!(fixture.rollout(rollback).phase, RolloutPhase::Rolling, "{end:?}: the others go back");
+        assert_eq!(
+            fixture.rollout(rollback).phase,
+            RolloutPhase::Rolling,
+            "{end:?}: the other hosts should still roll back"
+        );
         assert!(!fixture.service().quarantine.contains_key(&id("m1")), "{end:?}");
     }
 }
@@ -158,15 +162,18 @@ fn late_report_does_not_blame_the_next_release() {
     fixture.start_wave(&[1]);
     fixture.grant(1).unwrap();
     fixture.finish_change(1);
-    let unhealthy = |of: &str| Report::Availability {
+    let unhealthy = |release_id: &str| Report::Availability {
         availability: Availability::Out,
         cause: Cause::Release,
         reason: "exited with code 1".into(),
         tail: "".into(),
-        of: Some(id(of)),
+        release: Some(id(release_id)),
     };
     assert_eq!(fixture.report(1, unhealthy("a")), Reply::Done);
-    assert!(fixture.service().quarantine.is_empty(), "a had exited, before it was changed to b");
+    assert!(
+        fixture.service().quarantine.is_empty(),
+        "the report is about release a, so b should not be quarantined"
+    );
     assert_eq!(fixture.rollout(rollout).phase, RolloutPhase::Rolling);
     assert_eq!(fixture.report(1, unhealthy("b")), Reply::Done);
     assert!(fixture.service().quarantine.contains_key(&id("b")));

@@ -15,9 +15,9 @@ fn granted() -> Fixture {
 fn grant_is_revoked_when_capacity_drops() {
     type ReduceCapacity = fn(&mut Fixture);
     let table: &[(&str, ReduceCapacity)] = &[
-        ("out", |fixture| drop(fixture.report_out(4, Cause::Surroundings))),
+        ("out", |fixture| drop(fixture.report_out(4, Cause::Infrastructure))),
         ("silent", |fixture| drop(fixture.mark_silent(4))),
-        ("lower max_unavailable", |fixture| drop(fixture.ask(Request::SetPolicy { policy: policy(1) }))),
+        ("lower max_unavailable", |fixture| drop(fixture.submit(Request::SetPolicy { policy: policy(1) }))),
     ];
     for (case, reduce_capacity) in table {
         let mut fixture = granted();
@@ -29,7 +29,10 @@ fn grant_is_revoked_when_capacity_drops() {
         assert_eq!(fixture.part(rollout, 2), PartState::Pending, "{case}");
         let from = PhaseKind::Granted;
         let to = PhaseKind::Draining;
-        assert_refused(&fixture.report(2, Report::Moved { fence, from, to, reason: None }), "outdated");
+        assert_refused(
+            &fixture.report(2, Report::PhaseChanged { fence, from, to, reason: None }),
+            "outdated",
+        );
     }
 }
 
@@ -38,7 +41,7 @@ fn started_change_is_not_revoked() {
     let mut fixture = granted();
     fixture.begin_change(1);
     fixture.begin_change(2);
-    fixture.report_out(4, Cause::Surroundings);
+    fixture.report_out(4, Cause::Infrastructure);
     fixture.mark_silent(3);
     fixture.finish_change(1);
     fixture.finish_change(2);
@@ -47,13 +50,13 @@ fn started_change_is_not_revoked() {
 #[test]
 fn including_an_unavailable_host_revokes_a_grant() {
     let mut fixture = Fixture::serving_with(4, policy(2));
-    fixture.report_out(4, Cause::Surroundings);
-    fixture.ask(Request::Exclude { host: h(4) });
+    fixture.report_out(4, Cause::Infrastructure);
+    fixture.submit(Request::Exclude { host: h(4) });
     fixture.push_and_stage("b");
     fixture.start_wave(&[1, 2, 3]);
     fixture.grant(1).unwrap();
     fixture.grant(2).unwrap();
-    fixture.ask(Request::Include { host: h(4) });
+    fixture.submit(Request::Include { host: h(4) });
     assert_eq!(fixture.host_service(2).change, None);
 }
 
@@ -62,10 +65,10 @@ fn recovered_host_needs_budget_for_its_grant() {
     let mut fixture = Fixture::serving(3);
     fixture.push_and_stage("b");
     fixture.start_wave(&[1, 2, 3]);
-    fixture.report_out(1, Cause::Surroundings);
-    fixture.report_out(2, Cause::Surroundings);
+    fixture.report_out(1, Cause::Infrastructure);
+    fixture.report_out(2, Cause::Infrastructure);
     fixture.grant(1).unwrap();
-    fixture.report_availability(1, Availability::In, Cause::Surroundings);
+    fixture.report_availability(1, Availability::In, Cause::Infrastructure);
     assert_eq!(fixture.host_service(1).change, None, "h2 uses the whole budget");
     assert_eq!(fixture.grant(2), Ok(()));
 }
@@ -75,9 +78,9 @@ fn host_that_stays_out_keeps_its_grant() {
     let mut fixture = Fixture::serving(3);
     fixture.push_and_stage("b");
     fixture.start_wave(&[1, 2, 3]);
-    fixture.report_out(1, Cause::Surroundings);
+    fixture.report_out(1, Cause::Infrastructure);
     fixture.grant(1).unwrap();
-    fixture.report_out(2, Cause::Surroundings);
+    fixture.report_out(2, Cause::Infrastructure);
     assert!(fixture.host_service(1).change.is_some());
     fixture.finish_change(1);
 }

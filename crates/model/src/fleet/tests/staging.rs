@@ -13,9 +13,9 @@ fn staging_ends_only_when_every_host_has_the_release() {
     fixture.report(1, Report::Staged { release: id("b") });
     assert_step_refused(&fixture.step(end_staging(rollout, &[])), "not staged");
     fixture.report(2, Report::NotStaged { release: id("b"), reason: "no space".into() });
-    assert_eq!(fixture.host_service(2).stage_trouble[&id("b")], "no space");
+    assert_eq!(fixture.host_service(2).staging_errors[&id("b")], "no space");
     fixture.report(2, Report::Staged { release: id("b") });
-    assert!(fixture.host_service(2).stage_trouble.is_empty());
+    assert!(fixture.host_service(2).staging_errors.is_empty());
     assert_eq!(fixture.step(end_staging(rollout, &[])), Ok(()));
     assert_eq!(fixture.rollout(rollout).phase, RolloutPhase::Rolling);
 }
@@ -64,14 +64,14 @@ fn resume_resets_the_deadline_and_host_list() {
     let timer = Timer::Staging;
     fixture.step(Step::Elapsed { rollout, timer, elapsed_ms: 600_000 }).unwrap();
     assert_eq!(fixture.step(Step::Halt { rollout, why: why.clone() }), Ok(()));
-    assert_eq!(fixture.rollout(rollout).phase, RolloutPhase::Halted { during: Halting::Staging, why });
+    assert_eq!(fixture.rollout(rollout).phase, RolloutPhase::Halted { during: HaltedPhase::Staging, why });
     fixture.terminate(2);
     fixture.enrol(3);
-    assert_eq!(fixture.ask(Request::Resume), Reply::Done);
+    assert_eq!(fixture.submit(Request::Resume), Reply::Done);
     assert_eq!(fixture.rollout(rollout).elapsed(timer).as_secs(), 0, "the deadline restarts");
     let hosts: Vec<_> = fixture.rollout(rollout).parts.keys().cloned().collect();
     assert_eq!(hosts, [h(1), h(3)]);
-    fixture.ask(Request::Abort { leave: false });
+    fixture.submit(Request::Abort { leave: false });
     assert_eq!(fixture.outcome(rollout), Some(&Outcome::Aborted));
 }
 
@@ -82,7 +82,7 @@ fn plan_for_another_revision_is_refused() {
     let planned_at = fixture.service().changed;
     fixture.report(1, Report::Staged { release: id("b") });
     let steps = vec![end_staging(rollout, &[])];
-    assert_refused(&fixture.apply(Act::Plan { service: web(), planned_at, steps }), "outdated");
+    assert_refused(&fixture.apply(Mutation::Plan { service: web(), planned_at, steps }), "outdated");
 }
 
 #[test]
@@ -92,9 +92,9 @@ fn refused_step_does_not_stop_those_after_it() {
     fixture.report_staged("b");
     let planned_at = fixture.service().changed;
     let steps = vec![Step::Complete { rollout }, end_staging(rollout, &[]), Step::Converge { host: h(9) }];
-    let Reply::Planned(results) = fixture.apply(Act::Plan { service: web(), planned_at, steps }) else {
+    let Reply::Planned(results) = fixture.apply(Mutation::Plan { service: web(), planned_at, steps }) else {
         panic!("refused")
     };
-    let refusals: Vec<_> = results.iter().map(|result| result.as_ref().err().map(Refusal::word)).collect();
+    let refusals: Vec<_> = results.iter().map(|result| result.as_ref().err().map(Refusal::label)).collect();
     assert_eq!(refusals, [Some("outdated"), None, Some("unknown host")]);
 }

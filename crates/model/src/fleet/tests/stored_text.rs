@@ -1,4 +1,5 @@
-//! Pins the texts that `apply` stores. If one changes, voters of two releases disagree. Only add to these tests.
+//! Pins the texts that `Fleet::apply` stores in the replicated state. If a text changed, voters that run different
+//! agent versions would store different states. Add cases to these tests, but never edit an existing one.
 
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use crate::{
 /// Each line has a refusal as JSON, and its text.
 const REFUSALS: &str = include_str!("stored_text.golden");
 
-/// The serialized names of an enum's variants, which serde lists when it meets an unknown one.
+/// The serialized names of an enum's variants, parsed from serde's "unknown variant" error.
 fn variant_names<T: DeserializeOwned>() -> Vec<String> {
     let error = serde_json::from_str::<T>("\"?\"").err().unwrap().to_string();
     let (_, names) = error.split_once("expected").unwrap();
@@ -26,12 +27,12 @@ fn unit_variants<T: DeserializeOwned>() -> impl Iterator<Item = T> {
     variant_names::<T>().into_iter().filter_map(|name| serde_json::from_value(name.into()).ok())
 }
 
-/// Serialized names are frozen too, so they pin the words.
+/// Checks each label against the variant's serialized name, which never changes either.
 #[track_caller]
-fn assert_words_match_names<T: DeserializeOwned + Serialize>(word: impl Fn(&T) -> &'static str) {
+fn assert_labels_match_names<T: DeserializeOwned + Serialize>(label: impl Fn(&T) -> &'static str) {
     for value in unit_variants::<T>() {
         let name = serde_json::to_value(&value).unwrap();
-        assert_eq!(word(&value), name.as_str().unwrap().replace('_', " "));
+        assert_eq!(label(&value), name.as_str().unwrap().replace('_', " "));
     }
 }
 
@@ -59,24 +60,24 @@ fn every_rejection_is_pinned() {
 }
 
 #[test]
-fn states_keep_their_words() {
-    assert_words_match_names(|phase: &PhaseKind| phase.word());
-    assert_words_match_names(|state: &PartState| state.word());
-    assert_words_match_names(|verdict: &Verdict| verdict_text(*verdict));
-    assert_words_match_names(RolloutPhase::word);
-    assert_words_match_names(Outcome::word);
-    assert_words_match_names(MigrationState::word);
+fn states_keep_their_labels() {
+    assert_labels_match_names(|phase: &PhaseKind| phase.as_str());
+    assert_labels_match_names(|state: &PartState| state.label());
+    assert_labels_match_names(|verdict: &Verdict| verdict_text(*verdict));
+    assert_labels_match_names(RolloutPhase::label);
+    assert_labels_match_names(Outcome::label);
+    assert_labels_match_names(MigrationState::label);
 
     let host: HostId = "h1".parse().unwrap();
     let why = Halt::Failed { host: host.clone() };
-    assert_eq!(RolloutPhase::Halted { during: Halting::Rolling, why }.word(), "halted");
-    assert_eq!(RolloutPhase::RollingBack { by: RolloutId(1) }.word(), "rolling back");
-    assert_eq!(Outcome::Superseded { by: RolloutId(1) }.word(), "superseded");
-    assert_eq!(MigrationState::Running { host: host.clone(), started: true }.word(), "running");
-    assert_eq!(MigrationState::Failed { reason: String::new(), tail: "".into() }.word(), "failed");
-    assert_eq!(MigrationState::Unknown { host, reason: String::new(), tail: "".into() }.word(), "unknown");
+    assert_eq!(RolloutPhase::Halted { during: HaltedPhase::Rolling, why }.label(), "halted");
+    assert_eq!(RolloutPhase::RollingBack { by: RolloutId(1) }.label(), "rolling back");
+    assert_eq!(Outcome::Superseded { by: RolloutId(1) }.label(), "superseded");
+    assert_eq!(MigrationState::Running { host: host.clone(), started: true }.label(), "running");
+    assert_eq!(MigrationState::Failed { reason: String::new(), tail: "".into() }.label(), "failed");
+    assert_eq!(MigrationState::Unknown { host, reason: String::new(), tail: "".into() }.label(), "unknown");
 
-    // The refusal of a grant that is out of turn contains these.
+    // These `Debug` names appear in the stored refusal of an out-of-turn grant.
     let parts: Vec<PartState> = unit_variants().collect();
     assert_eq!(format!("{parts:?}"), "[Pending, Changing, Changed, Failed, Dropped]");
 }
@@ -91,7 +92,7 @@ fn reasons_and_names_keep_their_wording() {
     assert_eq!(ban_text(&Ban::Key(KeyId([0xab; 32]))), format!("key {}", "ab".repeat(32)));
     for (caller, text) in [
         (Caller::agent(&host), "the agent of h1 (as ann)"),
-        (Caller::on(&host), "a user on h1 (as ann)"),
+        (Caller::loopback(&host), "a user on h1 (as ann)"),
         (Caller::new("certificate", "ann"), "ann"),
     ] {
         let by = Operator { caller: Some(caller.into()), ..Operator::new("ann", "") };
@@ -148,6 +149,6 @@ fn policy_problems_keep_their_wording() {
     ];
     assert_eq!(problems, expected);
 
-    let crowded = Policy { gates: vec![gate("a", 1); 99], ..Policy::default() };
-    assert_eq!(crowded.problems()[0].1, "at most 16 are allowed, not 99");
+    let too_many_gates = Policy { gates: vec![gate("a", 1); 99], ..Policy::default() };
+    assert_eq!(too_many_gates.problems()[0].1, "at most 16 are allowed, not 99");
 }

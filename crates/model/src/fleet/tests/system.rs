@@ -1,4 +1,5 @@
-//! The rules of `@system`. The simulator covers whole trials.
+//! The rules of `@system`, the pseudo-service that updates the hosts' operating system. The simulator tests the
+//! trial of a new system from start to end.
 
 use std::time::Duration;
 
@@ -11,8 +12,8 @@ use crate::{
 
 const NOW: Timestamp = Timestamp(0);
 
-fn ask(request: Request) -> Act {
-    Act::Ask { service: ServiceName::system(), by: by("because"), request }
+fn system_request(request: Request) -> Mutation {
+    Mutation::Request { service: ServiceName::system(), by: by("because"), request }
 }
 
 fn push(name: &str) -> Request {
@@ -24,15 +25,23 @@ fn push(name: &str) -> Request {
     }
 }
 
-fn report(host: u32, report: SystemReport) -> Act {
-    Act::Report { host: h(host), service: ServiceName::system(), report: Report::System(Box::new(report)) }
+fn report(host: u32, report: SystemReport) -> Mutation {
+    Mutation::Report {
+        host: h(host),
+        service: ServiceName::system(),
+        report: Report::System(Box::new(report)),
+    }
 }
 
-fn enrol(host: u32, level: u32) -> Act {
-    Act::Enrol(Enrolment { level, system: Some(declaration()), ..enrolment(host, &format!("state-{host}")) })
+fn enrol(host: u32, level: u32) -> Mutation {
+    Mutation::Enrol(Enrolment {
+        level,
+        system: Some(declaration()),
+        ..enrolment(host, &format!("state-{host}"))
+    })
 }
 
-pub(super) fn sample_acts(fence: Fence) -> Vec<Act> {
+pub(super) fn sample_mutations(fence: Fence) -> Vec<Mutation> {
     let verdicts = [
         (id("s"), Verdict::Ready { system: "new".into() }),
         (id("t"), Verdict::Unnamed),
@@ -44,12 +53,12 @@ pub(super) fn sample_acts(fence: Fence) -> Vec<Act> {
         Halt::Trial { host: h(1), reason: "it is lost".into() },
     ];
     let steps = halts.map(|why| Step::Halt { rollout: RolloutId(30), why }).to_vec();
-    let mut acts = vec![
+    let mut mutations = vec![
         enrol(1, LEVEL_3),
-        ask(Request::AllowLevel),
-        ask(Request::Reboot(Reboot::Always)),
-        ask(Request::Reboot(Reboot::IfNeeded)),
-        Act::Plan { service: ServiceName::system(), planned_at: Revision(39), steps },
+        system_request(Request::AllowLevel),
+        system_request(Request::Reboot(Reboot::Always)),
+        system_request(Request::Reboot(Reboot::IfNeeded)),
+        Mutation::Plan { service: ServiceName::system(), planned_at: Revision(39), steps },
         report(1, SystemReport::State(SystemState { verdicts: verdicts.into(), ..SystemState::default() })),
         report(1, SystemReport::Begin { fence, silence_limit: Duration::from_secs(60) }),
         report(1, SystemReport::Moved { fence, to: PhaseKind::Reverting, reason: Some("no route".into()) }),
@@ -57,21 +66,22 @@ pub(super) fn sample_acts(fence: Fence) -> Vec<Act> {
     for end in
         [End::Changed, End::Reverted, End::Abandoned("busy".into()), End::Failed(failure(Cause::Release))]
     {
-        acts.push(report(
+        mutations.push(report(
             1,
             SystemReport::Ended { fence, end, state: SystemState::default(), serving: [web()].into() },
         ));
     }
-    acts
+    mutations
 }
 
-/// Hosts that serve `web`, and have staged the release `s` with these systems. Their agents support the next level.
+/// Creates one host per entry of `systems`. Each serves `web`, and has staged the `@system` release `s`, which gives
+/// it the system that its entry names. The agents support the next fleet level.
 fn staged(systems: &[&str]) -> Fixture {
     let mut fixture = Fixture::at_newest_level(systems.len().try_into().unwrap());
     for (host, _) in (1..).zip(systems) {
         fixture.apply(enrol(host, SUPPORTED_LEVEL + 1));
     }
-    fixture.apply(ask(push("s")));
+    fixture.apply(system_request(push("s")));
     for (host, system) in (1..).zip(systems) {
         let verdicts = [(id("s"), Verdict::Ready { system: (*system).into() })].into();
         let state = SystemState { installed: Some("old".into()), verdicts, ..SystemState::default() };
@@ -82,7 +92,7 @@ fn staged(systems: &[&str]) -> Fixture {
 
 fn sightings(fixture: &Fixture) -> Sightings {
     let mut sightings = Sightings::new(Duration::from_secs(10), NOW);
-    fixture.fleet.present().for_each(|(host, _)| sightings.hear(host, NOW));
+    fixture.fleet.present().for_each(|(host, _)| sightings.record_report(host, NOW));
     sightings.observe(&fixture.fleet, NOW);
     sightings
 }
@@ -90,8 +100,8 @@ fn sightings(fixture: &Fixture) -> Sightings {
 /// Applies the planner's choices, and returns the hosts that have a slot of `@system`.
 fn plan_grants(fixture: &mut Fixture) -> Vec<u32> {
     for _ in 0..10 {
-        for act in planner::plan(&fixture.fleet, &sightings(fixture), NOW).acts {
-            fixture.apply(act);
+        for mutation in planner::plan(&fixture.fleet, &sightings(fixture), NOW).mutations {
+            fixture.apply(mutation);
         }
     }
     let hosts = (1..).zip(fixture.fleet.hosts.values());
@@ -117,22 +127,25 @@ fn service_and_system_requests_are_not_interchangeable() {
     let mut fixture = staged(&["x"]);
     let downtime = Request::SetPolicy { policy: Policy { downtime: true, ..policy(1) } };
     for request in [Request::Restart, Request::Stop, Request::Drain { host: h(1) }, push("m1"), downtime] {
-        assert_refused(&fixture.apply(ask(request)), "not now");
+        assert_refused(&fixture.apply(system_request(request)), "not now");
     }
     assert_eq!(plan_grants(&mut fixture), [1]);
     for request in [Request::Reboot(Reboot::Always), Request::AllowLevel, Request::BreakSlot { host: h(1) }] {
-        assert_refused(&fixture.ask(request), "not now");
+        assert_refused(&fixture.submit(request), "not now");
     }
-    assert_eq!(fixture.apply(ask(Request::BreakSlot { host: h(1) })), Reply::Done);
+    assert_eq!(fixture.apply(system_request(Request::BreakSlot { host: h(1) })), Reply::Done);
     assert_eq!(fixture.host_service(1).change, None);
 }
 
 #[test]
 fn fleet_below_level_3_records_nothing_of_systems() {
     let mut fixture = Fixture::serving(1);
-    fixture.apply(Act::RaiseLevel { level: 2 });
-    for act in sample_acts(Fence { incarnation: Incarnation(1), revision: Revision(1) }) {
-        assert_eq!(matches!(act, Act::Enrol(_)), !matches!(fixture.apply(act), Reply::Refused(_)));
+    fixture.apply(Mutation::RaiseLevel { level: 2 });
+    for mutation in sample_mutations(Fence { incarnation: Incarnation(1), revision: Revision(1) }) {
+        assert_eq!(
+            matches!(mutation, Mutation::Enrol(_)),
+            !matches!(fixture.apply(mutation), Reply::Refused(_))
+        );
     }
     assert_eq!(fixture.fleet.services.len(), 1);
     assert_eq!(fixture.fleet.hosts[&h(1)].system(), None);
@@ -141,22 +154,22 @@ fn fleet_below_level_3_records_nothing_of_systems() {
 #[test]
 fn level_waits_for_the_previous_system_or_an_operator() {
     let mut fixture = staged(&["x"]);
-    let raise = || Act::RaiseLevel { level: SUPPORTED_LEVEL + 1 };
+    let raise = || Mutation::RaiseLevel { level: SUPPORTED_LEVEL + 1 };
     assert_eq!(plan_grants(&mut fixture), [1]);
     assert_refused(&fixture.apply(raise()), "not now");
-    assert_refused(&fixture.apply(ask(Request::AllowLevel)), "busy");
+    assert_refused(&fixture.apply(system_request(Request::AllowLevel)), "busy");
     finish_trial(&mut fixture, 1);
     assert!(plan_grants(&mut fixture).is_empty());
     assert_refused(&fixture.apply(raise()), "not now");
-    assert_eq!(fixture.apply(ask(Request::AllowLevel)), Reply::Done);
+    assert_eq!(fixture.apply(system_request(Request::AllowLevel)), Reply::Done);
     assert_eq!(fixture.apply(raise()), Reply::Done);
 }
 
 #[test]
 fn each_system_of_an_index_has_its_own_canary() {
     let mut fixture = staged(&["x", "x", "y", "y"]);
-    fixture.ask(Request::SetPolicy { policy: policy(4) });
-    fixture.apply(ask(Request::SetPolicy { policy: policy(4) }));
+    fixture.submit(Request::SetPolicy { policy: policy(4) });
+    fixture.apply(system_request(Request::SetPolicy { policy: policy(4) }));
     for canary in [1, 3] {
         assert_eq!(plan_grants(&mut fixture), [canary]);
         finish_trial(&mut fixture, canary);
@@ -174,7 +187,7 @@ fn unchanged_system_takes_no_service_slot() {
 #[test]
 fn host_with_an_unhealthy_service_goes_first() {
     let mut fixture = staged(&["x", "x"]);
-    fixture.report_out(2, Cause::Surroundings);
+    fixture.report_out(2, Cause::Infrastructure);
     assert_eq!(plan_grants(&mut fixture), [2]);
 }
 
@@ -185,9 +198,9 @@ fn preview_simulates_a_system_change() {
     for (service, name) in [(web(), "m1"), (ServiceName::system(), "s"), (ServiceName::system(), "t")] {
         let preview =
             planner::preview(&fixture.fleet, &sightings(&fixture), NOW, &service, &release(name), None);
-        let ahead = preview.unwrap().ahead;
-        assert_eq!(ahead.end, planner::preview::End::Over(Outcome::Completed), "{name}");
-        assert_eq!(ahead.waves.iter().flat_map(|wave| &wave.turns).count(), 3, "{name}");
+        let forecast = preview.unwrap().forecast;
+        assert_eq!(forecast.end, planner::preview::End::Finished(Outcome::Completed), "{name}");
+        assert_eq!(forecast.waves.iter().flat_map(|wave| &wave.turns).count(), 3, "{name}");
     }
 }
 
@@ -199,8 +212,8 @@ fn voter_waits_until_the_others_are_a_majority() {
         sightings.set_voters(h(2), [h(1), h(2), h(9)].into());
         let holds = planner::plan(&fixture.fleet, &sightings, NOW).holds;
         assert!(holds.iter().all(|(hold, _)| hold.needs_person == (hold.why.name() == "voter_needed")));
-        for act in planner::plan(&fixture.fleet, &sightings, NOW).acts {
-            fixture.apply(act);
+        for mutation in planner::plan(&fixture.fleet, &sightings, NOW).mutations {
+            fixture.apply(mutation);
         }
     }
     assert!(fixture.fleet.hosts.values().all(|host| host.system_change().is_none()));
@@ -235,7 +248,8 @@ fn canary_failure_after_its_trial_halts_the_rollout() {
 #[test]
 fn failure_on_all_hosts_ignores_the_tolerance() {
     let mut fixture = staged(&["x", "old"]);
-    fixture.apply(ask(Request::SetPolicy { policy: Policy { failure_tolerance: 1, ..policy(1) } }));
+    fixture
+        .apply(system_request(Request::SetPolicy { policy: Policy { failure_tolerance: 1, ..policy(1) } }));
     assert_eq!(plan_grants(&mut fixture), [1]);
     let state = fixture.fleet.hosts[&h(1)].system().unwrap().system_state().unwrap().clone();
     let fence = fixture.fence(1);
@@ -282,9 +296,10 @@ fn assert_halted(fixture: &Fixture) {
     assert!(matches!(phase, crate::fleet::RolloutPhase::Halted { why: Halt::Trial { .. }, .. }), "{phase}");
 }
 
-/// Rolls out an index that names h1, and h2 only if it is `full`. Returns h2's assignment during its turn.
+/// Rolls out an index (a release that lists a system per host). It lists h1, and also h2 if `name` is "full".
+/// Returns h2's assignment during its turn.
 fn roll_index(fixture: &mut Fixture, name: &str, reason: &str) -> SystemAssignment {
-    fixture.apply(Act::Ask { service: ServiceName::system(), by: by(reason), request: push(name) });
+    fixture.apply(Mutation::Request { service: ServiceName::system(), by: by(reason), request: push(name) });
     for host in [1, 2] {
         let is_named = host == 1 || name == "full";
         let verdict = if is_named { Verdict::Ready { system: name.into() } } else { Verdict::Unnamed };

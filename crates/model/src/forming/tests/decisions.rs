@@ -2,12 +2,13 @@
 
 use super::*;
 
-const AGREED: fn(&Roster) -> Said = |roster| Said::Agreed { cluster: roster.cluster.clone() };
-const WITHDRAWN: fn(&Roster) -> Said = |roster| Said::Withdrawn { cluster: roster.cluster.clone() };
+const AGREED: fn(&Roster) -> ResponseBody = |roster| ResponseBody::Agreed { cluster: roster.cluster.clone() };
+const WITHDRAWN: fn(&Roster) -> ResponseBody =
+    |roster| ResponseBody::Withdrawn { cluster: roster.cluster.clone() };
 
 #[test]
 fn single_host_forms_once_listed() {
-    let mut h1 = former("h1", 1);
+    let mut h1 = machine("h1", 1);
     assert_effects(&mut h1, 0, Event::DeadlinePassed, "");
     assert_effects(&mut h1, 1, list(""), "");
     assert_effects(&mut h1, 2, list("h1"), "persist(initialising 1) initialise(1)");
@@ -21,8 +22,8 @@ fn single_host_forms_once_listed() {
 
 #[test]
 fn oldest_host_proposes_then_initialises() {
-    let all = roster(1, "h1 h2 h3");
-    let mut h1 = former("h1", 3);
+    let full_roster = roster(1, "h1 h2 h3");
+    let mut h1 = machine("h1", 3);
     assert_effects(&mut h1, 0, list("h1 h2"), "ask(h2 group?)");
     assert_effects(&mut h1, 1, list("h3"), "ask(h2 group?) ask(h3 group?)");
     assert_effects(&mut h1, 2, response_from("h2", no_group()), "");
@@ -32,17 +33,22 @@ fn oldest_host_proposes_then_initialises() {
         response_from("h3", no_group()),
         "persist(agreed 1) ask(h2 agree?) ask(h3 agree?)",
     );
-    assert_effects(&mut h1, 4, response_from("h2", AGREED(&all)), "");
+    assert_effects(&mut h1, 4, response_from("h2", AGREED(&full_roster)), "");
     assert_effects(&mut h1, 103, Event::DeadlinePassed, "ask(h3 agree?)");
-    assert_effects(&mut h1, 104, response_from("h3", AGREED(&all)), "persist(initialising 1) initialise(1)");
+    assert_effects(
+        &mut h1,
+        104,
+        response_from("h3", AGREED(&full_roster)),
+        "persist(initialising 1) initialise(1)",
+    );
 }
 
 #[test]
 fn younger_host_waits_before_proposing() {
-    let mut h3 = former("h3", 3);
+    let mut h3 = machine("h3", 3);
     let _ = h3.handle(list("h1 h2 h3"), at(0));
     let _ = h3.handle(response_from("h1", no_group()), at(1));
-    assert_effects(&mut h3, 2, response_from("h2", Said::NoGroup { round: 4, agreed: None }), "");
+    assert_effects(&mut h3, 2, response_from("h2", ResponseBody::NoGroup { round: 4, agreed: None }), "");
     assert_effects(&mut h3, 2001, Event::DeadlinePassed, "ask(h1 group?) ask(h2 group?)");
     assert_effects(&mut h3, 2002, Event::DeadlinePassed, "persist(agreed 5) ask(h1 agree?) ask(h2 agree?)");
 }
@@ -51,7 +57,7 @@ fn younger_host_waits_before_proposing() {
 fn recipients(effects: &[Effect]) -> Vec<&str> {
     let mut recipients = Vec::new();
     for effect in effects {
-        if let Effect::Ask { to, .. } = effect {
+        if let Effect::Send { to, .. } = effect {
             recipients.push(to.as_str());
         }
     }
@@ -61,11 +67,11 @@ fn recipients(effects: &[Effect]) -> Vec<&str> {
 #[test]
 fn only_the_oldest_host_polls_all_peers() {
     let names: Vec<String> = (1..=30).map(|number| format!("h{number}")).collect();
-    let all = names.join(" ");
-    let mut h1 = former("h1", 30);
-    assert_eq!(recipients(&h1.handle(list(&all), at(0))).len(), 29);
-    let mut h30 = former("h30", 30);
-    assert_eq!(recipients(&h30.handle(list(&all), at(0))), ["h1", "h2", "h3"]);
+    let all_names = names.join(" ");
+    let mut h1 = machine("h1", 30);
+    assert_eq!(recipients(&h1.handle(list(&all_names), at(0))).len(), 29);
+    let mut h30 = machine("h30", 30);
+    assert_eq!(recipients(&h30.handle(list(&all_names), at(0))), ["h1", "h2", "h3"]);
     let _ = h30.handle(response_from("h1", no_group()), at(1));
     let _ = h30.handle(response_from("h3", no_group()), at(1));
     // h2 does not respond, so h4 is polled as well.
@@ -77,7 +83,7 @@ fn only_the_oldest_host_polls_all_peers() {
 #[test]
 fn younger_host_polls_all_peers_after_a_delay() {
     let names: Vec<String> = (1..=30).map(|number| format!("h{number}")).collect();
-    let mut h3 = former("h3", 30);
+    let mut h3 = machine("h3", 30);
     let _ = h3.handle(list(&names.join(" ")), at(0));
     for older in ["h1", "h2", "h4"] {
         let _ = h3.handle(response_from(older, no_group()), at(1));
@@ -88,11 +94,11 @@ fn younger_host_polls_all_peers_after_a_delay() {
 
 #[test]
 fn younger_voter_initialises_when_head_start_is_over() {
-    let all = roster(1, "h1 h2 h3");
-    let mut h2 = former_with("h2", 3, standing(1, FormingState::Agreed(all.clone())));
+    let full_roster = roster(1, "h1 h2 h3");
+    let mut h2 = machine_with("h2", 3, stored_state(1, FormingState::Agreed(full_roster.clone())));
     assert_effects(&mut h2, 0, Event::DeadlinePassed, "ask(h1 agree?) ask(h3 agree?)");
-    let _ = h2.handle(response_from("h1", AGREED(&all)), at(1));
-    assert_effects(&mut h2, 2, response_from("h3", AGREED(&all)), "");
+    let _ = h2.handle(response_from("h1", AGREED(&full_roster)), at(1));
+    assert_effects(&mut h2, 2, response_from("h3", AGREED(&full_roster)), "");
     assert_eq!(h2.deadline(), Some(at(100)));
     assert_effects(&mut h2, 1001, Event::DeadlinePassed, "");
     assert_eq!(h2.deadline(), Some(at(1002)));
@@ -102,8 +108,8 @@ fn younger_voter_initialises_when_head_start_is_over() {
 #[test]
 fn non_voter_waits_then_joins() {
     let both = roster(1, "h1 h2");
-    let group = Said::Group { cluster: both.cluster.clone() };
-    let mut h2 = former_with("h2", 2, standing(1, FormingState::Agreed(both.clone())));
+    let group = ResponseBody::Group { cluster: both.cluster.clone() };
+    let mut h2 = machine_with("h2", 2, stored_state(1, FormingState::Agreed(both.clone())));
     assert_effects(&mut h2, 0, response_from("h1", AGREED(&both)), "ask(h1 agree?)");
     assert_effects(&mut h2, 5000, Event::DeadlinePassed, "ask(h1 agree?)");
     let join = format!("ask(h1 agree?) join({})", both.cluster);
@@ -115,9 +121,9 @@ fn non_voter_waits_then_joins() {
 
 #[test]
 fn free_host_joins_an_existing_cluster() {
-    let mut h2 = former("h2", 5);
+    let mut h2 = machine("h2", 5);
     let _ = h2.handle(list("h1 h2"), at(0));
-    let group = Said::Group { cluster: cluster("c9") };
+    let group = ResponseBody::Group { cluster: cluster("c9") };
     assert_effects(&mut h2, 1, response_from("h1", group), "ask(h1 group?) join(c9)");
     assert_effects(
         &mut h2,
@@ -131,127 +137,130 @@ fn free_host_joins_an_existing_cluster() {
 
 #[test]
 fn restart_resumes_from_the_stored_state() {
-    let all = roster(1, "h1 h2 h3");
+    let full_roster = roster(1, "h1 h2 h3");
     let table = [
-        (FormingState::Agreed(all.clone()), "ask(h2 agree?) ask(h3 agree?)"),
-        (FormingState::Withdrawn(all.clone()), "ask(h2 withdraw?) ask(h3 withdraw?)"),
-        (FormingState::Initialising(all.clone()), "initialise(1)"),
-        (FormingState::Member { cluster: all.cluster.clone() }, ""),
+        (FormingState::Agreed(full_roster.clone()), "ask(h2 agree?) ask(h3 agree?)"),
+        (FormingState::Withdrawn(full_roster.clone()), "ask(h2 withdraw?) ask(h3 withdraw?)"),
+        (FormingState::Initialising(full_roster.clone()), "initialise(1)"),
+        (FormingState::Member { cluster: full_roster.cluster.clone() }, ""),
     ];
     for (stored, effects) in table {
-        let mut h1 = former_with("h1", 3, standing(1, stored));
+        let mut h1 = machine_with("h1", 3, stored_state(1, stored));
         assert_effects(&mut h1, 0, Event::DeadlinePassed, effects);
     }
 }
 
 #[test]
 fn failed_initialisation_is_retried() {
-    let all = roster(1, "h1 h2 h3");
-    let mut h1 = former_with("h1", 3, standing(1, FormingState::Initialising(all.clone())));
+    let full_roster = roster(1, "h1 h2 h3");
+    let mut h1 = machine_with("h1", 3, stored_state(1, FormingState::Initialising(full_roster.clone())));
     let failed = || Event::InitialiseFailed { problem: "disk is full".into() };
     assert_effects(&mut h1, 0, Event::DeadlinePassed, "initialise(1)");
     assert_effects(&mut h1, 50, failed(), "");
-    assert_eq!(h1.holds()[0].to_string(), format!("starting cluster {}: disk is full", all.cluster));
+    assert_eq!(h1.holds()[0].to_string(), format!("starting cluster {}: disk is full", full_roster.cluster));
     assert_eq!(h1.deadline(), Some(at(150)));
     assert_effects(&mut h1, 150, Event::DeadlinePassed, "initialise(1)");
-    assert_effects(&mut former("h1", 3), 0, failed(), "refuse(this host was not initialising a cluster)");
+    assert_effects(&mut machine("h1", 3), 0, failed(), "refuse(this host was not initialising a cluster)");
 }
 
 #[test]
 fn next_roster_includes_the_omitted_host() {
-    let two = roster(1, "h1 h2");
-    let mut h1 = former_with("h1", 2, standing(1, FormingState::Agreed(two.clone())));
+    let partial_roster = roster(1, "h1 h2");
+    let mut h1 = machine_with("h1", 2, stored_state(1, FormingState::Agreed(partial_roster.clone())));
     let why = Refusal::LeavesOut(vec![listing("h3")]);
-    let refused = Said::Refused { cluster: two.cluster.clone(), why };
-    let ask = "persist(withdrawn 1) ask(h2 withdraw?) ask(h3 group?)";
-    assert_effects(&mut h1, 0, response_from("h2", refused), ask);
-    assert_effects(&mut h1, 1, response_from("h2", WITHDRAWN(&two)), "persist(free)");
+    let refused = ResponseBody::Refused { cluster: partial_roster.cluster.clone(), why };
+    let expected = "persist(withdrawn 1) ask(h2 withdraw?) ask(h3 group?)";
+    assert_effects(&mut h1, 0, response_from("h2", refused), expected);
+    assert_effects(&mut h1, 1, response_from("h2", WITHDRAWN(&partial_roster)), "persist(free)");
     assert_effects(&mut h1, 101, Event::DeadlinePassed, "ask(h2 group?) ask(h3 group?)");
-    let _ = h1.handle(response_from("h2", Said::NoGroup { round: 1, agreed: None }), at(102));
+    let _ = h1.handle(response_from("h2", ResponseBody::NoGroup { round: 1, agreed: None }), at(102));
     let proposed = "persist(agreed 2) ask(h2 agree?) ask(h3 agree?)";
     assert_effects(&mut h1, 103, response_from("h3", no_group()), proposed);
 }
 
 #[test]
 fn agreement_ends_when_all_live_hosts_withdraw() {
-    let all = roster(1, "h1 h2 h3");
-    let mut h1 = former_with("h1", 3, standing(1, FormingState::Withdrawn(all.clone())));
-    let _ = h1.handle(response_from("h2", WITHDRAWN(&all)), at(0));
-    assert_eq!(h1.record().standing, FormingState::Withdrawn(all.clone()));
+    let full_roster = roster(1, "h1 h2 h3");
+    let mut h1 = machine_with("h1", 3, stored_state(1, FormingState::Withdrawn(full_roster.clone())));
+    let _ = h1.handle(response_from("h2", WITHDRAWN(&full_roster)), at(0));
+    assert_eq!(h1.record().state, FormingState::Withdrawn(full_roster.clone()));
     assert_effects(
         &mut h1,
         1,
-        response_from("h3", WITHDRAWN(&all)),
+        response_from("h3", WITHDRAWN(&full_roster)),
         "persist(free) ask(h2 group?) ask(h3 group?)",
     );
 }
 
 #[test]
 fn withdrawal_counts_only_if_peer_knows_all_departures() {
-    let all = roster(1, "h1 h2 h3");
-    let mut h1 = former_with("h1", 3, standing(1, FormingState::Withdrawn(all.clone())));
-    // h2 withdraws both before and after h1 learns that h3 is gone. Neither counts until h2 also knows.
-    let _ = h1.handle(response_from("h2", WITHDRAWN(&all)), at(0));
+    let full_roster = roster(1, "h1 h2 h3");
+    let mut h1 = machine_with("h1", 3, stored_state(1, FormingState::Withdrawn(full_roster.clone())));
+    // h2 withdraws both before and after h1 learns that h3 is terminated. Neither withdrawal counts, because h2's
+    // responses do not show that it knows of the termination.
+    let _ = h1.handle(response_from("h2", WITHDRAWN(&full_roster)), at(0));
     let _ = h1.handle(list("h1 h2 -h3"), at(1));
-    let _ = h1.handle(response_from("h2", WITHDRAWN(&all)), at(2));
-    assert_eq!(h1.record().standing, FormingState::Withdrawn(all.clone()));
-    let answer = Answer { from: identity("h2"), gone: terminated("h3"), said: WITHDRAWN(&all) };
-    let _ = h1.handle(Event::Answered { to: id("h2"), answer }, at(3));
-    assert_eq!(h1.record().standing, FormingState::Free);
+    let _ = h1.handle(response_from("h2", WITHDRAWN(&full_roster)), at(2));
+    assert_eq!(h1.record().state, FormingState::Withdrawn(full_roster.clone()));
+    let response =
+        ResponseMessage { from: identity("h2"), gone: terminated("h3"), body: WITHDRAWN(&full_roster) };
+    let _ = h1.handle(Event::Response { to: id("h2"), response }, at(3));
+    assert_eq!(h1.record().state, FormingState::Free);
 }
 
 #[test]
 fn termination_withdraws_the_roster() {
-    let all = roster(1, "h1 h2 h3");
-    let mut h1 = former_with("h1", 2, standing(1, FormingState::Agreed(all)));
+    let full_roster = roster(1, "h1 h2 h3");
+    let mut h1 = machine_with("h1", 2, stored_state(1, FormingState::Agreed(full_roster)));
     assert_effects(&mut h1, 0, list("-h3"), "persist(withdrawn 1) ask(h2 withdraw?)");
-    let gone = h1.handle(response_from("h3", no_group()), at(1));
-    assert_eq!(summarize(&gone), "refuse(h3 is ignored: the inventory reports it terminated)");
+    let effects = h1.handle(response_from("h3", no_group()), at(1));
+    assert_eq!(summarize(&effects), "refuse(h3 is ignored: the inventory reports it terminated)");
 }
 
 #[test]
 fn existing_cluster_replaces_a_pending_roster() {
-    let all = roster(1, "h1 h2 h3");
-    let mut h1 = former_with("h1", 3, standing(1, FormingState::Agreed(all.clone())));
-    let other = Said::Group { cluster: cluster("c9") };
-    let ask = "persist(withdrawn 1) ask(h2 withdraw?) ask(h3 withdraw?)";
-    assert_effects(&mut h1, 0, response_from("h2", other), ask);
+    let full_roster = roster(1, "h1 h2 h3");
+    let mut h1 = machine_with("h1", 3, stored_state(1, FormingState::Agreed(full_roster.clone())));
+    let other = ResponseBody::Group { cluster: cluster("c9") };
+    let expected = "persist(withdrawn 1) ask(h2 withdraw?) ask(h3 withdraw?)";
+    assert_effects(&mut h1, 0, response_from("h2", other), expected);
     let joins = "persist(free) ask(h2 group?) ask(h3 group?) join(c9)";
-    assert_effects(&mut h1, 1, response_from("h3", WITHDRAWN(&all)), joins);
+    assert_effects(&mut h1, 1, response_from("h3", WITHDRAWN(&full_roster)), joins);
 }
 
 #[test]
 fn late_and_foreign_answers_change_nothing() {
-    let all = roster(2, "h1 h2 h3");
+    let full_roster = roster(2, "h1 h2 h3");
     let other = roster(1, "h1 h2 h3");
-    let mut h1 = former_with("h1", 3, standing(2, FormingState::Agreed(all.clone())));
+    let mut h1 = machine_with("h1", 3, stored_state(2, FormingState::Agreed(full_roster.clone())));
     let _ = h1.handle(Event::DeadlinePassed, at(0));
-    let refused = Said::Refused { cluster: other.cluster.clone(), why: Refusal::Outdated { round: 1 } };
-    for said in [no_group(), AGREED(&other), refused, WITHDRAWN(&other), WITHDRAWN(&all)] {
+    let refused =
+        ResponseBody::Refused { cluster: other.cluster.clone(), why: Refusal::Outdated { round: 1 } };
+    for body in [no_group(), AGREED(&other), refused, WITHDRAWN(&other), WITHDRAWN(&full_roster)] {
         for host in ["h2", "h3"] {
-            assert_effects(&mut h1, 1, response_from(host, said.clone()), "");
+            assert_effects(&mut h1, 1, response_from(host, body.clone()), "");
         }
     }
-    assert!(h1.heard.is_empty(), "{:?}", h1.heard);
+    assert!(h1.peer_states.is_empty(), "{:?}", h1.peer_states);
 }
 
 #[test]
 fn initialised_event_for_another_cluster_is_refused() {
-    let all = roster(1, "h1 h2 h3");
-    let mine = all.cluster.clone();
+    let full_roster = roster(1, "h1 h2 h3");
+    let own_cluster = full_roster.cluster.clone();
     let other = cluster("c9");
     let refused = format!("refuse(this host has not started cluster {other})");
     for record in [
-        standing(1, FormingState::Initialising(all.clone())),
-        standing(1, FormingState::Member { cluster: mine.clone() }),
-        standing(1, FormingState::Agreed(all)),
+        stored_state(1, FormingState::Initialising(full_roster.clone())),
+        stored_state(1, FormingState::Member { cluster: own_cluster.clone() }),
+        stored_state(1, FormingState::Agreed(full_roster)),
     ] {
-        let began = !matches!(record.standing, FormingState::Agreed(_));
-        let mut h1 = former_with("h1", 3, record);
+        let has_started = !matches!(record.state, FormingState::Agreed(_));
+        let mut h1 = machine_with("h1", 3, record);
         let effects = summarize(&h1.handle(Event::Initialised { cluster: other.clone() }, at(1)));
         assert!(effects.starts_with(&refused), "{effects}");
-        let again = summarize(&h1.handle(Event::Initialised { cluster: mine.clone() }, at(2)));
-        assert_eq!(again.contains("refuse("), !began, "{again}");
+        let own_effects = summarize(&h1.handle(Event::Initialised { cluster: own_cluster.clone() }, at(2)));
+        assert_eq!(own_effects.contains("refuse("), !has_started, "{own_effects}");
     }
 }
 
@@ -264,15 +273,15 @@ fn state_uuid_round_trips_through_json() {
 
 #[test]
 fn joining_host_accepts_only_its_target_cluster() {
-    let mut h3 = former("h3", 3);
+    let mut h3 = machine("h3", 3);
     let _ = h3.handle(list("h1 h2 h3"), at(0));
-    let response = response_from("h2", Said::Group { cluster: cluster("c1") });
+    let response = response_from("h2", ResponseBody::Group { cluster: cluster("c1") });
     let effects = summarize(&h3.handle(response, at(1)));
     assert!(effects.contains("join(c1)"), "{effects}");
-    let contact = |name: &str| Event::Contacted { cluster: cluster(name), from: id("h1") };
-    let effects = summarize(&h3.handle(contact("c9"), at(2)));
+    let raft_message = |name: &str| Event::RaftMessage { cluster: cluster(name), from: id("h1") };
+    let effects = summarize(&h3.handle(raft_message("c9"), at(2)));
     assert!(effects.starts_with("refuse(this host has not started cluster c9)"), "{effects}");
     assert_eq!(h3.cluster(), None);
-    let _ = h3.handle(contact("c1"), at(3));
+    let _ = h3.handle(raft_message("c1"), at(3));
     assert_eq!(h3.cluster(), Some(&cluster("c1")));
 }

@@ -23,7 +23,8 @@ pub(super) fn id(name: &str) -> HostId {
     name.parse().unwrap()
 }
 
-/// `h3` has state UUID 3, the address 10.0.0.3:7000, and was launched third.
+/// The number in a host's name, which determines its other properties: `h3` has state UUID 3, the address
+/// 10.0.0.3:7000, and was launched third.
 pub(super) fn number(name: &str) -> u8 {
     name.trim_start_matches('h').parse().unwrap()
 }
@@ -37,13 +38,13 @@ pub(super) fn listing(name: &str) -> Listing {
     Listing { host: id(name), address, zone: None, launched: number(name).into(), terminated: false }
 }
 
-/// `"h1 h2 -h3"`: two hosts, and one that is terminated.
+/// Builds an inventory listing. In `"h1 h2 -h3"`, h1 and h2 are running and h3 is terminated.
 pub(super) fn list(text: &str) -> Event {
-    let one = |word: &str| match word.strip_prefix('-') {
+    let parse_host = |word: &str| match word.strip_prefix('-') {
         Some(name) => Listing { terminated: true, ..listing(name) },
         None => listing(word),
     };
-    Event::Listed(text.split_whitespace().map(one).collect())
+    Event::Listed(text.split_whitespace().map(parse_host).collect())
 }
 
 pub(super) fn roster(round: u64, names: &str) -> Roster {
@@ -52,48 +53,51 @@ pub(super) fn roster(round: u64, names: &str) -> Roster {
     Roster::new(proposer, round, &hosts, BTreeMap::new()).unwrap()
 }
 
-pub(super) fn former_with(name: &str, expected: usize, record: Record) -> Former {
+pub(super) fn machine_with(name: &str, expected: usize, record: Record) -> FormingMachine {
     let expected = NonZeroUsize::new(expected).unwrap();
     let options = Options {
         expected,
         retry: RETRY_INTERVAL,
         head_start: HEAD_START,
-        patience: Some(SILENCE_TIMEOUT),
-        together: None,
+        peer_timeout: Some(SILENCE_TIMEOUT),
+        launch_window: None,
     };
-    Former::new(identity(name), options, record, Timestamp(0))
+    FormingMachine::new(identity(name), options, record, Timestamp(0))
 }
 
-pub(super) fn former(name: &str, expected: usize) -> Former {
-    former_with(name, expected, Record::default())
+pub(super) fn machine(name: &str, expected: usize) -> FormingMachine {
+    machine_with(name, expected, Record::default())
 }
 
-pub(super) fn standing(round: u64, standing: FormingState) -> Record {
-    Record { round, standing, ..Record::default() }
+pub(super) fn stored_state(round: u64, state: FormingState) -> Record {
+    Record { round, state, ..Record::default() }
 }
 
 pub(super) fn at(millis: u64) -> Timestamp {
     Timestamp(millis)
 }
 
-pub(super) fn response_from(name: &str, said: Said) -> Event {
-    Event::Answered { to: id(name), answer: Answer { from: identity(name), gone: BTreeMap::new(), said } }
+pub(super) fn response_from(name: &str, body: ResponseBody) -> Event {
+    Event::Response {
+        to: id(name),
+        response: ResponseMessage { from: identity(name), gone: BTreeMap::new(), body },
+    }
 }
 
 pub(super) fn terminated(names: &str) -> BTreeMap<HostId, Gone> {
     names.split_whitespace().map(|name| (id(name), Gone::Terminated)).collect()
 }
 
-pub(super) fn no_group() -> Said {
-    Said::NoGroup { round: 0, agreed: None }
+pub(super) fn no_group() -> ResponseBody {
+    ResponseBody::NoGroup { round: 0, agreed: None }
 }
 
-pub(super) fn request_from(name: &str, question: Question) -> Event {
-    Event::Asked(Ask { from: identity(name), gone: BTreeMap::new(), question })
+pub(super) fn request_from(name: &str, request: RequestBody) -> Event {
+    Event::Request(RequestMessage { from: identity(name), gone: BTreeMap::new(), question: request })
 }
 
-pub(super) fn withdraw(roster: &Roster) -> Question {
-    Question::Withdraw { cluster: roster.cluster.clone(), round: roster.round }
+pub(super) fn withdraw(roster: &Roster) -> RequestBody {
+    RequestBody::Withdraw { cluster: roster.cluster.clone(), round: roster.round }
 }
 
 pub(super) fn cluster(name: &str) -> ClusterId {
@@ -103,9 +107,9 @@ pub(super) fn cluster(name: &str) -> ClusterId {
 /// Summarises effects, for example as `persist(agreed 1) reply(agreed) ask(h2 agree?)`.
 pub(super) fn summarize(effects: &[Effect]) -> String {
     let summaries = effects.iter().map(|effect| match effect {
-        Effect::Persist(record) => format!("persist({})", summarize_state(&record.standing)),
-        Effect::Reply(answer) => format!("reply({})", summarize_response(&answer.said)),
-        Effect::Ask { to, ask, .. } => format!("ask({to} {})", summarize_request(&ask.question)),
+        Effect::Persist(record) => format!("persist({})", summarize_state(&record.state)),
+        Effect::Reply(response) => format!("reply({})", summarize_response(&response.body)),
+        Effect::Send { to, request, .. } => format!("ask({to} {})", summarize_request(&request.question)),
         Effect::Initialise(roster) => format!("initialise({})", roster.round),
         Effect::Join { cluster, .. } => format!("join({cluster})"),
         Effect::Refuse(refused) => format!("refuse({refused})"),
@@ -113,8 +117,8 @@ pub(super) fn summarize(effects: &[Effect]) -> String {
     summaries.collect::<Vec<_>>().join(" ")
 }
 
-fn summarize_state(standing: &FormingState) -> String {
-    match standing {
+fn summarize_state(state: &FormingState) -> String {
+    match state {
         FormingState::Free => "free".into(),
         FormingState::Agreed(roster) => format!("agreed {}", roster.round),
         FormingState::Withdrawn(roster) => format!("withdrawn {}", roster.round),
@@ -123,27 +127,32 @@ fn summarize_state(standing: &FormingState) -> String {
     }
 }
 
-fn summarize_response(said: &Said) -> &'static str {
-    match said {
-        Said::NoGroup { .. } => "no group",
-        Said::Group { .. } => "group",
-        Said::Agreed { .. } => "agreed",
-        Said::Refused { .. } => "refused",
-        Said::Withdrawn { .. } => "withdrawn",
+fn summarize_response(body: &ResponseBody) -> &'static str {
+    match body {
+        ResponseBody::NoGroup { .. } => "no group",
+        ResponseBody::Group { .. } => "group",
+        ResponseBody::Agreed { .. } => "agreed",
+        ResponseBody::Refused { .. } => "refused",
+        ResponseBody::Withdrawn { .. } => "withdrawn",
     }
 }
 
-fn summarize_request(question: &Question) -> &'static str {
-    match question {
-        Question::Group => "group?",
-        Question::Agree(_) => "agree?",
-        Question::Withdraw { .. } => "withdraw?",
+fn summarize_request(request: &RequestBody) -> &'static str {
+    match request {
+        RequestBody::Group => "group?",
+        RequestBody::Agree(_) => "agree?",
+        RequestBody::Withdraw { .. } => "withdraw?",
     }
 }
 
 /// Handles one event, and asserts its effects.
 #[track_caller]
-pub(super) fn assert_effects(former: &mut Former, now: u64, event: Event, effects: &str) {
+pub(super) fn assert_effects(machine: &mut FormingMachine, now: u64, event: Event, effects: &str) {
     let case = format!("{event:?}");
-    assert_eq!(summarize(&former.handle(event, at(now))), effects, "after {case}\nin {:#?}", former.record());
+    assert_eq!(
+        summarize(&machine.handle(event, at(now))),
+        effects,
+        "after {case}\nin {:#?}",
+        machine.record()
+    );
 }

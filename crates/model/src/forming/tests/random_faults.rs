@@ -10,11 +10,11 @@ const BASE: Scenario = Scenario { hosts: 3, expected: 2, partial: true, terminat
 /// Runs all seeds, and returns how many formed a cluster.
 #[track_caller]
 fn run_seeds(scenario: Scenario) -> usize {
-    let end = |seed| match World::new(scenario, seed).run(TURNS) {
-        Ok(end) => end,
+    let outcome = |seed| match World::new(scenario, seed).run(TURNS) {
+        Ok(outcome) => outcome,
         Err(problem) => panic!("seed {seed} of {scenario:?}: {problem}"),
     };
-    (0..SEEDS).filter(|seed| end(*seed) == End::Formed).count()
+    (0..SEEDS).filter(|seed| outcome(*seed) == Outcome::Formed).count()
 }
 
 #[test]

@@ -18,9 +18,9 @@ pub(super) struct Scenario {
 
 #[derive(Debug, Clone)]
 enum Body {
-    Ask(Ask),
-    Answer(Answer),
-    Contact(ClusterId),
+    Request(RequestMessage),
+    Response(ResponseMessage),
+    RaftMessage(ClusterId),
     Joined(ClusterId),
 }
 
@@ -38,7 +38,7 @@ struct FaultRates {
     list: usize,
     wake: usize,
     crash: usize,
-    /// For each pair of hosts, the probability in tenths that one's list omits the other.
+    /// For each pair of hosts, the probability in tenths that the first host's inventory list omits the second.
     unlisted: Vec<usize>,
     /// The probability in percent of a crash before an effect.
     interrupted: usize,
@@ -49,7 +49,7 @@ struct FaultRates {
 }
 
 struct Node {
-    former: Former,
+    machine: FormingMachine,
     stored: Record,
     terminated: bool,
     /// The clusters that were initialised on this host's disk.
@@ -69,7 +69,7 @@ pub(super) struct World {
 
 /// The acceptable outcomes of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum End {
+pub(super) enum Outcome {
     Formed,
     /// The cluster lost its majority to a termination, which forming cannot prevent.
     Lost,
@@ -85,14 +85,14 @@ impl World {
         let mut world =
             Self { scenario, nodes, messages, rosters, now: 0, rng, rates, faults_stopped: false };
         world.rates = FaultRates {
-            deliver: 5 + world.below(30),
-            list: 1 + world.below(8),
-            wake: 1 + world.below(10),
-            crash: world.below(4),
-            unlisted: (0..64).map(|_| [0, 3, 9][world.below(3)]).collect(),
-            interrupted: world.below(10),
-            duplicated: world.below(6),
-            delayed: (0..64).map(|_| [0, 5, 9][world.below(3)]).collect(),
+            deliver: 5 + world.random_below(30),
+            list: 1 + world.random_below(8),
+            wake: 1 + world.random_below(10),
+            crash: world.random_below(4),
+            unlisted: (0..64).map(|_| [0, 3, 9][world.random_below(3)]).collect(),
+            interrupted: world.random_below(10),
+            duplicated: world.random_below(6),
+            delayed: (0..64).map(|_| [0, 5, 9][world.random_below(3)]).collect(),
         };
         for _ in 0..scenario.hosts {
             world.launch();
@@ -101,62 +101,65 @@ impl World {
     }
 
     fn launch(&mut self) {
-        let former = self.start(self.nodes.len(), Record::default());
+        let machine = self.start(self.nodes.len(), Record::default());
         let stored = Record::default();
-        self.nodes.push(Node { former, stored, terminated: false, started: BTreeSet::new() });
+        self.nodes.push(Node { machine, stored, terminated: false, started: BTreeSet::new() });
     }
 
-    fn start(&self, node: usize, record: Record) -> Former {
+    fn start(&self, node: usize, record: Record) -> FormingMachine {
         let expected = NonZeroUsize::new(self.scenario.expected).unwrap();
         let options = Options {
             expected,
             retry: RETRY_INTERVAL,
             head_start: RETRY_INTERVAL * 5,
-            patience: Some(RETRY_INTERVAL * 8),
-            together: None,
+            peer_timeout: Some(RETRY_INTERVAL * 8),
+            launch_window: None,
         };
-        Former::new(identity(&name(node)), options, record, at(self.now))
+        FormingMachine::new(identity(&name(node)), options, record, at(self.now))
     }
 
-    fn below(&mut self, limit: usize) -> usize {
+    fn random_below(&mut self, limit: usize) -> usize {
         self.rng = self.rng.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         usize::try_from((self.rng >> 33) % limit as u64).unwrap()
     }
 
     /// Runs `turns` steps with faults, then continues without faults until there is an outcome.
-    pub(super) fn run(mut self, turns: usize) -> Result<End, String> {
+    pub(super) fn run(mut self, turns: usize) -> Result<Outcome, String> {
         for _ in 0..turns {
             self.step_with_faults();
             self.check()?;
         }
         self.faults_stopped = true;
         for _ in 0..600 {
-            if let Some(end) = self.end() {
-                return Ok(end);
+            if let Some(outcome) = self.outcome() {
+                return Ok(outcome);
             }
             self.step_without_faults();
             self.check()?;
         }
-        let holds = self.nodes.iter().map(|n| (n.former.record().clone(), n.former.holds()));
+        let holds = self.nodes.iter().map(|n| (n.machine.record().clone(), n.machine.holds()));
         Err(format!("did not end: {:#?}", holds.collect::<Vec<_>>()))
     }
 
     fn step_with_faults(&mut self) {
-        let node = self.below(self.nodes.len());
+        let node = self.random_below(self.nodes.len());
         let FaultRates { deliver, list, wake, crash, .. } = self.rates;
-        let choice = self.below(deliver + list + wake + crash + 3);
+        let choice = self.random_below(deliver + list + wake + crash + 3);
         if choice < deliver {
             self.deliver_any();
         } else if choice < deliver + list {
             self.list(node);
         } else if choice < deliver + list + wake {
-            self.now += self.below(80) as u64;
+            self.now += self.random_below(80) as u64;
             self.wake(node);
         } else if choice < deliver + list + wake + crash {
             self.crash(node);
         } else if choice < deliver + list + wake + crash + 2 {
-            self.contact(node);
-        } else if self.scenario.terminates && self.nodes.len() == self.scenario.hosts && self.below(4) == 0 {
+            self.send_vote_requests(node);
+        } else if self.scenario.terminates
+            && self.nodes.len() == self.scenario.hosts
+            && self.random_below(4) == 0
+        {
             self.nodes[node].terminated = true;
             self.launch();
         } else {
@@ -168,7 +171,7 @@ impl World {
         self.now += 20;
         for node in 0..self.nodes.len() {
             self.list(node);
-            self.contact(node);
+            self.send_vote_requests(node);
             self.wake(node);
         }
         for message in std::mem::take(&mut self.messages) {
@@ -180,36 +183,37 @@ impl World {
         if self.messages.is_empty() {
             return;
         }
-        let index = self.below(self.messages.len());
+        let index = self.random_below(self.messages.len());
         let from = self.messages[index].from;
         let to = self.messages[index].to;
-        if self.below(10) < self.rates.delayed[from * 8 + to] {
+        if self.random_below(10) < self.rates.delayed[from * 8 + to] {
             return;
         }
-        if self.below(10) < self.rates.duplicated {
+        if self.random_below(10) < self.rates.duplicated {
             return self.deliver(self.messages[index].clone());
         }
         let message = self.messages.swap_remove(index);
-        if self.below(10) > 0 {
+        if self.random_below(10) > 0 {
             self.deliver(message);
         }
     }
 
     fn deliver(&mut self, message: Message) {
         let event = match message.body {
-            Body::Ask(ask) => Event::Asked(ask),
-            Body::Answer(answer) => Event::Answered { to: id(&name(message.from)), answer },
-            Body::Contact(cluster) => Event::Contacted { cluster, from: id(&name(message.from)) },
+            Body::Request(request) => Event::Request(request),
+            Body::Response(response) => Event::Response { to: id(&name(message.from)), response },
+            Body::RaftMessage(cluster) => Event::RaftMessage { cluster, from: id(&name(message.from)) },
             Body::Joined(cluster) => Event::Joined { cluster },
         };
         self.handle(message.to, event, Some(message.from));
     }
 
     fn list(&mut self, node: usize) {
-        let whole = self.faults_stopped || !self.scenario.partial;
+        let lists_all = self.faults_stopped || !self.scenario.partial;
         let unlisted = |world: &Self, other| world.rates.unlisted[node * 8 + other];
-        let present: Vec<usize> =
-            (0..self.nodes.len()).filter(|other| whole || self.below(10) >= unlisted(self, *other)).collect();
+        let present: Vec<usize> = (0..self.nodes.len())
+            .filter(|other| lists_all || self.random_below(10) >= unlisted(self, *other))
+            .collect();
         let listings = present
             .into_iter()
             .map(|other| Listing { terminated: self.nodes[other].terminated, ..listing(&name(other)) })
@@ -218,25 +222,25 @@ impl World {
     }
 
     fn wake(&mut self, node: usize) {
-        if self.nodes[node].former.deadline().is_some_and(|due| due <= at(self.now)) {
+        if self.nodes[node].machine.deadline().is_some_and(|due| due <= at(self.now)) {
             self.handle(node, Event::DeadlinePassed, None);
         }
     }
 
     fn crash(&mut self, node: usize) {
-        self.nodes[node].former = self.start(node, self.nodes[node].stored.clone());
+        self.nodes[node].machine = self.start(node, self.nodes[node].stored.clone());
     }
 
     /// Sends Raft vote requests to the other voters, if the host has started a cluster.
-    fn contact(&mut self, node: usize) {
-        let Some(roster) = self.nodes[node].former.cluster().and_then(|c| self.rosters.get(c)) else {
+    fn send_vote_requests(&mut self, node: usize) {
+        let Some(roster) = self.nodes[node].machine.cluster().and_then(|c| self.rosters.get(c)) else {
             return;
         };
         if self.nodes[node].terminated {
             return;
         }
-        let voters = roster.voters().map(|seat| number(seat.identity.host.as_str()) as usize - 1);
-        let body = Body::Contact(roster.cluster.clone());
+        let voters = roster.voters().map(|member| number(member.identity.host.as_str()) as usize - 1);
+        let body = Body::RaftMessage(roster.cluster.clone());
         let messages =
             voters.filter(|to| *to != node).map(|to| Message { from: node, to, body: body.clone() });
         self.messages.extend(messages.collect::<Vec<_>>());
@@ -246,9 +250,9 @@ impl World {
         if self.nodes[node].terminated {
             return;
         }
-        let effects = self.nodes[node].former.handle(event, at(self.now));
+        let effects = self.nodes[node].machine.handle(event, at(self.now));
         for effect in effects {
-            if !self.faults_stopped && self.below(100) < self.rates.interrupted {
+            if !self.faults_stopped && self.random_below(100) < self.rates.interrupted {
                 return self.crash(node);
             }
             self.perform(node, effect, requester);
@@ -258,23 +262,23 @@ impl World {
     fn perform(&mut self, node: usize, effect: Effect, requester: Option<usize>) {
         match effect {
             Effect::Persist(record) => self.nodes[node].stored = record,
-            Effect::Reply(answer) => {
+            Effect::Reply(response) => {
                 let to = requester.expect("a reply should follow a request");
-                self.messages.push(Message { from: node, to, body: Body::Answer(answer) });
+                self.messages.push(Message { from: node, to, body: Body::Response(response) });
             }
-            Effect::Ask { to, ask, .. } => {
+            Effect::Send { to, request, .. } => {
                 let to = number(to.as_str()) as usize - 1;
-                self.messages.push(Message { from: node, to, body: Body::Ask(ask) });
+                self.messages.push(Message { from: node, to, body: Body::Request(request) });
             }
             Effect::Initialise(roster) => {
                 let cluster = roster.cluster.clone();
                 self.nodes[node].started.insert(cluster.clone());
                 self.rosters.insert(cluster.clone(), roster);
-                let event = match !self.faults_stopped && self.below(4) == 0 {
+                let event = match !self.faults_stopped && self.random_below(4) == 0 {
                     true => Event::InitialiseFailed { problem: "disk is full".into() },
                     false => Event::Initialised { cluster },
                 };
-                self.contact(node);
+                self.send_vote_requests(node);
                 self.handle(node, event, None);
             }
             Effect::Join { cluster, via } if self.is_alive(&cluster) => {
@@ -286,38 +290,39 @@ impl World {
     }
 
     fn serves(&self, node: &Node, cluster: &ClusterId) -> bool {
-        !node.terminated && node.former.cluster() == Some(cluster)
+        !node.terminated && node.machine.cluster() == Some(cluster)
     }
 
     /// Whether a majority of the cluster's voters is running.
     fn is_alive(&self, cluster: &ClusterId) -> bool {
         let Some(roster) = self.rosters.get(cluster) else { return false };
-        let voter = |seat: &Seat| &self.nodes[number(seat.identity.host.as_str()) as usize - 1];
-        let present = roster.voters().filter(|seat| self.serves(voter(seat), cluster)).count();
+        let voter = |member: &RosterMember| &self.nodes[number(member.identity.host.as_str()) as usize - 1];
+        let present = roster.voters().filter(|member| self.serves(voter(member), cluster)).count();
         present > roster.voters().count() / 2
     }
 
     /// Checks the invariant that live hosts never belong to two different clusters.
     fn check(&self) -> Result<(), String> {
         let alive = self.nodes.iter().filter(|node| !node.terminated);
-        let groups: BTreeSet<_> = alive.flat_map(|n| n.started.iter().chain(n.former.cluster())).collect();
+        let groups: BTreeSet<_> = alive.flat_map(|n| n.started.iter().chain(n.machine.cluster())).collect();
         if groups.len() > 1 {
             return Err(format!("two groups: {groups:?}"));
         }
         Ok(())
     }
 
-    fn end(&self) -> Option<End> {
+    fn outcome(&self) -> Option<Outcome> {
         let mut alive = self.nodes.iter().filter(|node| !node.terminated);
-        let first = alive.clone().find_map(|node| node.former.cluster().cloned())?;
+        let first = alive.clone().find_map(|node| node.machine.cluster().cloned())?;
         if self.rosters.get(&first).is_some_and(|roster| {
-            let gone = |s: &&Seat| self.nodes[number(s.identity.host.as_str()) as usize - 1].terminated;
+            let gone =
+                |s: &&RosterMember| self.nodes[number(s.identity.host.as_str()) as usize - 1].terminated;
             roster.voters().filter(gone).count() * 2 >= roster.voters().count()
         }) {
-            return Some(End::Lost);
+            return Some(Outcome::Lost);
         }
         let is_member = |n: &Node| *n.stored.cluster().unwrap_or(&cluster("none")) == first;
-        (alive.all(is_member) && self.is_alive(&first)).then_some(End::Formed)
+        (alive.all(is_member) && self.is_alive(&first)).then_some(Outcome::Formed)
     }
 }
 

@@ -4,6 +4,6 @@ mod retirement;
 mod sides;
 
 pub use self::{
-    retirement::{Other, Retirement},
+    retirement::{OtherSideRelease, Retirement},
     sides::{Side, Sides},
 };

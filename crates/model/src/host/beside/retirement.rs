@@ -1,7 +1,12 @@
-//! Drains and stops the release on the other side: the old release, or a new one that failed.
+//! Drains and stops the release on the *other* side: the old release, or a new release that failed. The *front* side
+//! is the side that serves, or is about to.
 //!
-//! Guarantees: the other side is not deregistered before the front side is in service, unless it may keep the old release
-//! from returning. It is not stopped before it has drained. The old release is not stopped before the new one has soaked.
+//! Guarantees:
+//! - The other side stays registered until the front side is in service. The exception is a failed release whose
+//!   process may be preventing the old release from starting again.
+//! - The other side is not stopped before it has drained.
+//! - The old release is not stopped before the new release has soaked.
+//!
 //! The drain needs no slot, and can outlast its change.
 
 use std::time::Duration;
@@ -23,12 +28,13 @@ use crate::{
 /// Both sides serve for half of the soak, up to this limit. Each node of a balancer runs its own health checks, so
 /// some nodes may lag behind the first in-service reading.
 const MAX_BOTH_SERVING: Duration = Duration::from_secs(5);
-/// Time for the new release of a first overlap to notice that the old process has ended.
+/// In a service's first overlap, how long the new release must run after the old process has ended. This reveals a
+/// dependency on that process.
 const MIN_TIME_ALONE: Duration = Duration::from_secs(2);
 
 /// The release that remains on the other side.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Other {
+pub struct OtherSideRelease {
     pub release: ReleaseId,
     /// The version of the secrets that its process was started with.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -56,7 +62,7 @@ pub enum Retirement {
 impl Retirement {
     /// The display name.
     #[must_use]
-    pub fn word(self) -> &'static str {
+    pub fn label(self) -> &'static str {
         match self {
             Self::Serving => "serving",
             Self::Leaving => "leaving",
@@ -88,22 +94,22 @@ impl Host {
     }
 
     fn retire_to(&mut self, step: Retirement) {
-        let cold = step == Retirement::Leaving && self.other_is_dead();
+        let has_exited = step == Retirement::Leaving && self.other_is_dead();
         if let Some(other) = self.ledger_mut().sides.as_mut().and_then(|sides| sides.other.as_mut()) {
-            (other.step, other.warm) = (step, other.warm && !cold);
+            (other.step, other.warm) = (step, other.warm && !has_exited);
         }
     }
 
     /// Enters the current retirement step. After an agent crash, this may repeat the step's call.
     pub(crate) fn enter_retirement(&mut self, now: Timestamp) {
         self.other_wait = Wait::new(now);
-        self.calls.other_act.supersede(now);
-        self.calls.other_standing.reset();
+        self.calls.other_action.supersede(now);
+        self.calls.other_target_health.reset();
         if matches!(
             self.retirement(),
             Some(Retirement::Leaving | Retirement::Draining | Retirement::Stopping)
         ) {
-            self.calls.other_act.schedule(now);
+            self.calls.other_action.schedule(now);
         }
     }
 
@@ -120,49 +126,57 @@ impl Host {
     /// Whether the front side is known to be healthy and in service.
     fn front_serves(&self) -> bool {
         let Some(change) = &self.ledger.change else { return true };
-        let both = (self.policy().soak / 2).min(MAX_BOTH_SERVING);
-        let seen = !self.setup.headful || self.wait.seen_after(self.wait.read_at, both);
-        change.phase.step() == Some(Step::Soaking) && seen && self.is_in_service() && self.is_healthy()
+        let overlap_time = (self.policy().soak / 2).min(MAX_BOTH_SERVING);
+        let is_confirmed =
+            !self.setup.has_balancer || self.wait.checked_after(self.wait.read_at, overlap_time);
+        change.phase.step() == Some(Step::Soaking)
+            && is_confirmed
+            && self.is_in_service()
+            && self.is_healthy()
     }
 
-    /// Whether the old release has failed to return beside the new one, in a service that may be unable to run twice.
-    fn may_be_locked_out(&self, now: Timestamp) -> bool {
+    /// Whether the failed release may be blocking the rollback: the old release does not come up beside it, and the
+    /// service may be unable to run two copies.
+    fn other_may_block_revert(&self, now: Timestamp) -> bool {
         self.ledger.change.as_ref().is_some_and(|change| {
-            change.order == Order::Trial && change.is_stuck() && self.way_back(change).restores()
+            change.order == Order::Trial && change.is_stuck() && self.revert_path(change).restores()
         }) && self.ledger.other().is_some_and(|other| !other.warm)
             && self.front_is_failing(now)
     }
 
-    /// Whether the front side's process has exited, or fails its checks past their deadline. A start that is refused,
-    /// or a probe that cannot run, would not succeed without the other side either.
+    /// Whether the front side's process has exited, or fails its checks past their deadline. A refused start or a probe
+    /// that cannot run does not count, because stopping the other side would not fix those.
     fn front_is_failing(&self, now: Timestamp) -> bool {
-        let Some((release, fence)) = self.expected() else { return false };
+        let Some((release, fence)) = self.expected_process() else { return false };
         let deadlines = &self.policy().deadlines;
-        let is_unhealthy = matches!(self.seen.standing, Some(TargetHealth::Unhealthy { .. }));
+        let is_unhealthy = matches!(self.latest.target_health, Some(TargetHealth::Unhealthy { .. }));
         matches!(self.liveness(&release, fence), Liveness::Exited(_))
-            || (0 < self.wait.probe_failures && self.has_elapsed(deadlines.healthy, now))
+            || (self.wait.probe_failures > 0 && self.has_elapsed(deadlines.healthy, now))
             || (is_unhealthy && self.has_elapsed(deadlines.join, now))
     }
 
     /// Whether the current change may still roll back to the other side.
     fn may_reverse_overlap(&self) -> bool {
-        self.ledger.change.as_ref().is_some_and(|change| !change.order.replaces() && change.phase.is_going())
+        self.ledger
+            .change
+            .as_ref()
+            .is_some_and(|change| !change.order.replaces() && change.phase.is_updating())
     }
 
     /// Whether the current change is a first overlap that is not rolling back.
     pub(crate) fn is_first_overlap(&self) -> bool {
-        self.ledger.change.as_ref().is_some_and(|change| change.first_overlap && change.phase.is_going())
+        self.ledger.change.as_ref().is_some_and(|change| change.first_overlap && change.phase.is_updating())
     }
 
     /// Whether a first overlap has soaked, but has not yet shown that the new release works without the old process.
-    pub(crate) fn awaits_old_end(&self, now: Timestamp) -> bool {
+    pub(crate) fn awaits_old_exit(&self, now: Timestamp) -> bool {
         self.is_first_overlap() && self.front_serves() && self.has_soaked(now)
     }
 
     /// Whether the new release of a first overlap has run without the old process for long enough, and was probed after that.
     pub(crate) fn has_outlived_other(&self, now: Timestamp) -> bool {
         let checked = if self.setup.probe { self.wait.probed_at } else { Some(now) };
-        let is_proven = |alone| checked.is_some_and(|checked| alone + MIN_TIME_ALONE <= checked);
+        let is_proven = |alone_since| checked.is_some_and(|checked| alone_since + MIN_TIME_ALONE <= checked);
         self.ledger.other().is_none() && self.wait.alone_since.is_none_or(is_proven)
     }
 
@@ -175,10 +189,10 @@ impl Host {
             Retirement::Serving if self.other_is_dead() && !self.may_reverse_overlap() => {
                 Some(Retirement::Leaving)
             }
-            Retirement::Serving if self.may_be_locked_out(now) => Some(Retirement::Leaving),
+            Retirement::Serving if self.other_may_block_revert(now) => Some(Retirement::Leaving),
             // The balancer has been removed from the configuration.
-            Retirement::Leaving | Retirement::Draining if !self.setup.headful => Some(Retirement::Idle),
-            Retirement::Idle if settled && (!self.may_reverse_overlap() || self.awaits_old_end(now)) => {
+            Retirement::Leaving | Retirement::Draining if !self.setup.has_balancer => Some(Retirement::Idle),
+            Retirement::Idle if settled && (!self.may_reverse_overlap() || self.awaits_old_exit(now)) => {
                 Some(Retirement::Stopping)
             }
             _ => None,
@@ -186,16 +200,17 @@ impl Host {
         if let Some(next) = next {
             self.retire_to(next);
             if next == Retirement::Leaving && self.is_first_overlap() && self.overlap().warm {
-                // This proves the port. A correction would be lost if the agent restarted and the drain ended meanwhile.
+                // The report shows that the new port works. Queue it durably: a correction would be lost if the agent
+                // restarted and the drain ended meanwhile.
                 self.push_report(Report::Overlap(self.overlap()), None, now);
             }
             self.enter_retirement(now);
             return self.retire(now);
         }
         let side = self.ledger.front().other();
-        if self.calls.other_act.is_due(now) {
+        if self.calls.other_action.is_due(now) {
             let ticket = self.ticket();
-            self.calls.other_act.sent(ticket);
+            self.calls.other_action.sent(ticket);
             let effect = match step {
                 Retirement::Stopping => Effect::Stop {
                     ticket,
@@ -207,54 +222,59 @@ impl Host {
             };
             self.emit(effect.on(side));
         }
-        if self.calls.other_standing.is_due(now) {
+        if self.calls.other_target_health.is_due(now) {
             let ticket = self.ticket();
-            self.calls.other_standing.sent(ticket);
+            self.calls.other_target_health.sent(ticket);
             self.other_wait.query_sent_at = now;
-            self.emit(Effect::QueryStanding { ticket, age: Duration::ZERO }.on(side));
+            self.emit(Effect::QueryTargetHealth { ticket, age: Duration::ZERO }.on(side));
         }
     }
 
     /// The end of the other side's `settle` time.
     pub(crate) fn retirement_deadline(&self) -> Option<Timestamp> {
-        (self.retirement()? == Retirement::Idle).then(|| self.other_wait.reaches(self.policy().settle))
+        (self.retirement()? == Retirement::Idle).then(|| self.other_wait.deadline_after(self.policy().settle))
     }
 
     pub(crate) fn on_other_left(&mut self, result: Result<Option<Duration>, ObservedFault>, now: Timestamp) {
         match result {
             Ok(drain) => {
-                self.calls.other_act.succeeded();
+                self.calls.other_action.succeeded();
                 let wait = &mut self.other_wait;
                 wait.acted_at = Some(now);
                 wait.drain_limit =
                     wait.drain_limit.or(drain.map(|drain| wait.elapsed(now).saturating_add(drain)));
-                self.calls.other_standing.schedule_by(now + MIN_POLL_INTERVAL);
+                self.calls.other_target_health.schedule_by(now + MIN_POLL_INTERVAL);
             }
             Err(fault) => {
                 let mut text = fault.text;
                 if fault.kind == FaultKind::Permanent {
                     text.push_str("; fix that, or deregister the target by hand");
-                    self.calls.other_standing.schedule(now + MIN_POLL_INTERVAL);
+                    self.calls.other_target_health.schedule(now + MIN_POLL_INTERVAL);
                 }
-                self.calls.other_act.failed(text, now, BALANCER_BACKOFF, self.setup.seed);
+                self.calls.other_action.failed(text, now, BALANCER_BACKOFF, self.setup.seed);
             }
         }
     }
 
-    pub(crate) fn on_other_standing_read(
+    pub(crate) fn on_other_health_read(
         &mut self,
         result: Result<TargetHealth, ObservedFault>,
         now: Timestamp,
     ) {
-        let standing = match result {
-            Ok(standing) => standing,
+        let target_health = match result {
+            Ok(target_health) => target_health,
             Err(fault) => {
-                return self.calls.other_standing.failed(fault.text, now, BALANCER_BACKOFF, self.setup.seed);
+                return self.calls.other_target_health.failed(
+                    fault.text,
+                    now,
+                    BALANCER_BACKOFF,
+                    self.setup.seed,
+                );
             }
         };
-        self.calls.other_standing.succeeded();
-        let draining = standing == TargetHealth::Draining;
-        if standing == TargetHealth::Absent || (draining && self.other_is_dead()) {
+        self.calls.other_target_health.succeeded();
+        let draining = target_health == TargetHealth::Draining;
+        if target_health == TargetHealth::Absent || (draining && self.other_is_dead()) {
             self.retire_to(Retirement::Idle);
             return self.enter_retirement(now);
         }
@@ -262,11 +282,11 @@ impl Host {
             self.retire_to(Retirement::Draining);
         }
         if !draining
-            && self.other_wait.acted_at.take_if(|acted_at| REPEAT_AFTER <= now.since(*acted_at)).is_some()
+            && self.other_wait.acted_at.take_if(|acted_at| now.since(*acted_at) >= REPEAT_AFTER).is_some()
         {
-            self.calls.other_act.schedule(now);
+            self.calls.other_action.schedule(now);
         }
-        self.calls.other_standing.schedule(now + self.other_poll_interval(draining, now));
+        self.calls.other_target_health.schedule(now + self.other_poll_interval(draining, now));
     }
 
     /// Polls rarely while the end of the drain is far off, because many hosts drain at once and share the balancer's API.
@@ -274,15 +294,15 @@ impl Host {
         let wait = &self.other_wait;
         let elapsed = wait.elapsed(now);
         let left = wait.drain_limit.filter(|_| draining).unwrap_or_default().saturating_sub(elapsed);
-        wait.poll(wait.query_sent_at, now).max(left.min(elapsed))
+        wait.poll_interval(wait.query_sent_at, now).max(left.min(elapsed))
     }
 
     pub(crate) fn on_other_stopped(&mut self, result: Result<Observation, Denied>, now: Timestamp) {
         let error = match result {
             Ok(observed) => {
-                self.calls.other_act.succeeded();
+                self.calls.other_action.succeeded();
                 self.record_observation(observed, now);
-                // A first overlap may still have to swap the sides.
+                // Keep `sides` during a first overlap: its change has not ended, and a rollback would swap them.
                 let is_first = self.is_first_overlap();
                 self.ledger_mut().sides.take_if(|sides| {
                     sides.other = None;
@@ -300,7 +320,7 @@ impl Host {
                 format!("stop: the supervisor has seen fence {newest}, which is newer")
             }
         };
-        self.calls.other_act.failed(error, now, KEEPER_BACKOFF, self.setup.seed);
+        self.calls.other_action.failed(error, now, KEEPER_BACKOFF, self.setup.seed);
     }
 
     /// Describes an overdue drain. The drain is not cut short, because the process may still receive requests.

@@ -9,8 +9,9 @@ use crate::{
     Fence, Release, Timestamp,
     fleet::{Cause, ChangeGrant, Failure, Order, Overlap, PhaseKind},
     host::{
-        Change, Effect, Host, Ledger, Observation, Other, Phase, Process, Retirement, RevertReason, Step,
-        change::{Outcome, WayBack},
+        Change, Effect, Host, Ledger, Observation, OtherSideRelease, Phase, Process, Retirement,
+        RevertReason, Step,
+        change::{Outcome, RevertPath},
     },
 };
 
@@ -42,7 +43,7 @@ pub struct Sides {
     pub port: u16,
     /// The side that serves, or is about to.
     pub front: Side,
-    pub other: Option<Other>,
+    pub other: Option<OtherSideRelease>,
 }
 
 impl Ledger {
@@ -54,19 +55,19 @@ impl Ledger {
 
     /// The release that remains on the other side.
     #[must_use]
-    pub fn other(&self) -> Option<&Other> {
+    pub fn other(&self) -> Option<&OtherSideRelease> {
         self.sides.as_ref()?.other.as_ref()
     }
 }
 
 impl Change {
-    /// The phase that restarts a rejoining process after a failed probe. The newer release may have removed a file that
-    /// the process needs.
+    /// If a still-running process fails its probe while it rejoins the balancer, returns the phase that restarts it.
+    /// A restart can help, because the newer release may have removed a file that the process needs.
     pub(crate) fn restart_after(&self, outcome: &Outcome) -> Option<Phase> {
         self.rejoins
             .filter(|_| matches!(outcome, Outcome::Failed(failure) if failure.cause == Cause::Release))?;
         match &self.phase {
-            Phase::Going { step: Step::Probing } => Some(Phase::Going { step: Step::Leaving }),
+            Phase::Updating { step: Step::Probing } => Some(Phase::Updating { step: Step::Leaving }),
             Phase::Reverting { step: Step::Probing, why } => {
                 Some(Phase::Reverting { step: Step::Leaving, why: why.clone() })
             }
@@ -78,7 +79,7 @@ impl Change {
     /// blame the release before the soak.
     pub(crate) fn failed(&self, cause: Cause, reason: String) -> Outcome {
         let phase = self.kind_of(&self.phase);
-        let doubt = match phase {
+        let hint = match phase {
             _ if self.order != Order::Trial || cause != Cause::Release => None,
             PhaseKind::Starting | PhaseKind::Probing => {
                 Some("the service may be unable to run twice on a host")
@@ -86,10 +87,10 @@ impl Change {
             PhaseKind::Joining => Some("the balancer may be unable to reach the other port"),
             _ => None,
         };
-        let (cause, reason) = match doubt {
-            Some(doubt) => (
-                Cause::Surroundings,
-                format!("{reason}; {doubt} (a policy with beside = false stops it first)"),
+        let (cause, reason) = match hint {
+            Some(hint) => (
+                Cause::Infrastructure,
+                format!("{reason}; {hint} (a policy with beside = false stops it first)"),
             ),
             None => (cause, reason),
         };
@@ -102,10 +103,10 @@ impl Host {
     /// The release may have depended on a resource of that process.
     pub(crate) fn failed(&self, change: &Change, cause: Cause, reason: String) -> Outcome {
         if self.is_first_overlap() && self.is_other_ending() && cause == Cause::Release {
-            let doubt =
+            let hint =
                 "it failed when the old process ended, and may depend on something that the first copy owns";
-            let reason = format!("{reason}; {doubt} (a policy with beside = false stops it first)");
-            return change.failed(Cause::Surroundings, reason);
+            let reason = format!("{reason}; {hint} (a policy with beside = false stops it first)");
+            return change.failed(Cause::Infrastructure, reason);
         }
         change.failed(cause, reason)
     }
@@ -117,12 +118,12 @@ impl Host {
 
     /// The last observation of the front side.
     pub(crate) fn front(&self) -> Option<&Observation> {
-        Some(self.seen.observed.as_ref()?.of(self.ledger.front()))
+        Some(self.latest.observed.as_ref()?.side(self.ledger.front()))
     }
 
     /// The last observation of the other side.
     pub(crate) fn other_side(&self) -> Option<&Observation> {
-        Some(self.seen.observed.as_ref()?.of(self.ledger.front().other()))
+        Some(self.latest.observed.as_ref()?.side(self.ledger.front().other()))
     }
 
     /// Emits an effect for the processes that the current step applies to: the current batch, or the front side.
@@ -159,8 +160,9 @@ impl Host {
 
     /// Whether the other side is empty, and the next change is likely to start a release there.
     pub(crate) fn expects_overlap(&self) -> bool {
-        let may = self.setup.beside.is_some() && self.policy().beside && self.reported_overlap().is_some();
-        may && self.ledger.serving.is_some() && self.ledger.other().is_none()
+        let is_allowed =
+            self.setup.beside.is_some() && self.policy().beside && self.reported_overlap().is_some();
+        is_allowed && self.ledger.serving.is_some() && self.ledger.other().is_none()
     }
 
     /// The order that this host uses for a grant. A stuck or parked host has nothing to keep in service, so it never overlaps.
@@ -180,14 +182,15 @@ impl Host {
             && self.reusable_fence(grant).is_none()
     }
 
-    /// The fence of a process of the grant's new release that can rejoin from the other side. A restart never reuses one.
+    /// If the grant's target release still runs on the other side and can rejoin the balancer, the fence of that
+    /// process. Always `None` for a restart, which must start a new process.
     pub(crate) fn reusable_fence(&self, grant: &ChangeGrant) -> Option<Fence> {
         let other = self.ledger.other().filter(|other| other.warm && other.step < Retirement::Stopping)?;
         let to = grant.to.as_ref().filter(|to| to.secrets == other.secrets && grant.to != grant.from)?;
         self.fence_on_other_side(to)
     }
 
-    /// The fence under which `release` runs on the other side.
+    /// The fence under which `wanted` runs on the other side.
     pub(crate) fn fence_on_other_side(&self, wanted: &Release) -> Option<Fence> {
         match &self.other_side()?.process {
             Process::Running { release, fence, .. } if *release == wanted.id => Some(*fence),
@@ -198,7 +201,7 @@ impl Host {
     /// Brings the other side to the front, at the beginning of a change that overlaps.
     pub(crate) fn begin_overlap(&mut self, now: Timestamp) {
         let (Some(port), Some(serving)) = (self.setup.beside, &self.ledger.serving) else { return };
-        let old = Other {
+        let old = OtherSideRelease {
             release: serving.id.clone(),
             secrets: serving.secrets,
             step: Retirement::Serving,
@@ -210,24 +213,24 @@ impl Host {
 
     /// Swaps the old side back to the front if `next` reverses an overlap. Returns the phase in which that side continues.
     pub(crate) fn reverse_overlap(&mut self, change: &Change, next: Phase, now: Timestamp) -> Phase {
-        let (Phase::Going { step }, Some(goal)) = (&change.phase, &change.goal) else {
+        let (Phase::Updating { step }, Some(goal)) = (&change.phase, &change.goal) else {
             return next;
         };
         if change.order.replaces() {
             return next;
         }
-        let way_back = self.way_back(change);
-        let (survivor, old_serves) = match way_back {
-            WayBack::StillServing(fence) => (Some(fence), true),
-            WayBack::Rejoin(fence) => (Some(fence), false),
-            WayBack::Restart => (None, false),
-            WayBack::Barred { survivor, serving } => (survivor, serving),
-            WayBack::Unlisted | WayBack::Empty => return next,
+        let revert_path = self.revert_path(change);
+        let (survivor, old_serves) = match revert_path {
+            RevertPath::StillServing(fence) => (Some(fence), true),
+            RevertPath::Rejoin(fence) => (Some(fence), false),
+            RevertPath::Restart => (None, false),
+            RevertPath::Barred { survivor, serving } => (survivor, serving),
+            RevertPath::Unlisted | RevertPath::Empty => return next,
         };
         let next = match (next, survivor) {
             (Phase::Reverting { why, .. }, Some(_)) => Phase::Reverting { step: Step::Probing, why },
             (Phase::Reverting { why, .. }, None) => Phase::Reverting { step: Step::Leaving, why },
-            (Phase::Aborting { reason }, None) if way_back.restores() => {
+            (Phase::Aborting { reason }, None) if revert_path.restores() => {
                 Phase::Reverting { step: Step::Leaving, why: RevertReason::Abandoned { reason } }
             }
             (next @ Phase::Aborting { .. }, _) => next,
@@ -245,30 +248,33 @@ impl Host {
             Step::Joining | Step::Soaking if !old_serves => Retirement::Serving,
             _ => Retirement::Leaving,
         };
-        self.swap(Other { release: goal.id.clone(), secrets: goal.secrets, step, warm: false }, now);
+        self.swap(
+            OtherSideRelease { release: goal.id.clone(), secrets: goal.secrets, step, warm: false },
+            now,
+        );
         if let Some(change) = &mut self.ledger_mut().change {
             change.rejoins = survivor.filter(|_| !matches!(next, Phase::Stuck { .. }));
         }
         next
     }
 
-    fn swap(&mut self, other: Other, now: Timestamp) {
+    fn swap(&mut self, other: OtherSideRelease, now: Timestamp) {
         if let Some(sides) = &mut self.ledger_mut().sides {
             (sides.front, sides.other) = (sides.front.other(), Some(other));
         }
         // Swap the calls in flight too, so that each side's calls stay in order.
-        std::mem::swap(&mut self.calls.act, &mut self.calls.other_act);
-        self.calls.keep.reset();
-        (self.seen.probe, self.seen.standing) = (None, None);
+        std::mem::swap(&mut self.calls.action, &mut self.calls.other_action);
+        self.calls.keep_running.reset();
+        (self.latest.probe, self.latest.target_health) = (None, None);
         self.enter_retirement(now);
     }
 
     /// Whether a stop-first change must also wait for the other side to stop. If the releases may run side by side, a host
     /// that is out of service does not wait for the old release's drain.
     pub(crate) fn awaits_other(&self, change: &Change) -> bool {
-        let may_meet =
+        let may_coexist =
             self.setup.beside.is_some() && self.policy().beside && change.goal.is_some() && !change.park;
-        change.order.replaces() && self.ledger.other().is_some_and(|other| !(may_meet && other.warm))
+        change.order.replaces() && self.ledger.other().is_some_and(|other| !(may_coexist && other.warm))
     }
 
     /// Moves the service back to `port` once `beside` is no longer configured and both sides are empty.

@@ -23,7 +23,7 @@ impl Host {
     pub(crate) fn checkpoint(&mut self, now: Timestamp) {
         if self.checkpoint_due().is_some_and(|due| due <= now) {
             self.wait.checkpoint = now;
-            let soaks = self.setup.headful && self.step() == Some(Step::Soaking);
+            let soaks = self.setup.has_balancer && self.step() == Some(Step::Soaking);
             // Persist only the soak time that a reading has confirmed, because it cannot be subtracted later.
             let until = if soaks { self.wait.last_in_service() } else { now };
             let elapsed = self.wait.elapsed(until);
@@ -39,7 +39,7 @@ impl Host {
         (timed && !self.waits_for_registration()).then(|| self.wait.checkpoint + CHECKPOINT_INTERVAL)
     }
 
-    /// The grace period plus the health deadline, which is the only available measure of how slow the service may be.
+    /// The timeout of a stop: `stop_grace` plus the health deadline, the only setting that says how slow the service is.
     pub(crate) fn stop_limit(&self) -> Duration {
         self.policy().stop_grace + self.policy().deadlines.healthy
     }
@@ -70,19 +70,19 @@ impl Host {
 
     /// The step's deadline, the timeout of a probe that cannot run, and the next checkpoint.
     pub(crate) fn change_deadlines(&self) -> [Option<Timestamp>; 3] {
-        let limit = self.limit().map(|limit| self.wait.reaches(limit));
+        let limit = self.limit().map(|limit| self.wait.deadline_after(limit));
         [limit, self.probe_error_deadline(), self.checkpoint_due()]
     }
 
     /// The interval until the next balancer reading. `None` selects adaptive polling.
-    pub(crate) fn standing_interval(&self) -> Option<Duration> {
+    pub(crate) fn health_poll_interval(&self) -> Option<Duration> {
         match &self.ledger.change {
-            None => self.steady_standing_interval(),
+            None => self.steady_health_poll_interval(),
             Some(change) if change.phase.step() != Some(Step::Soaking) => None,
-            Some(_) if self.wait.frozen.needs_fast_polling() || 0 < self.wait.not_in_service => {
+            Some(_) if self.wait.stalls.needs_fast_polling() || self.wait.not_in_service > 0 => {
                 Some(RECOVERY_POLL_INTERVAL)
             }
-            Some(_) if self.has_soaked(self.at) => Some(MAX_SOAK_POLL_INTERVAL),
+            Some(_) if self.has_soaked(self.last_event_at) => Some(MAX_SOAK_POLL_INTERVAL),
             Some(_) => Some(
                 (self.policy().soak / POLLS_PER_SOAK).clamp(MIN_SOAK_POLL_INTERVAL, MAX_SOAK_POLL_INTERVAL),
             ),
@@ -93,7 +93,7 @@ impl Host {
         match &self.ledger.change {
             None => self.steady_probe_interval(now),
             Some(change) if change.phase.step() == Some(Step::Soaking) => SOAK_PROBE_INTERVAL,
-            Some(_) => self.wait.poll(self.wait.probe_sent_at, now),
+            Some(_) => self.wait.poll_interval(self.wait.probe_sent_at, now),
         }
     }
 }

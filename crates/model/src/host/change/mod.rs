@@ -4,18 +4,18 @@ mod deadlines;
 mod phase;
 mod prestart_checks;
 mod registration;
+mod revert_path;
 mod run_steps;
 mod step_outcome;
 mod system_suspension;
-mod way_back;
 
 pub(super) use self::{
     phase::{Conditions, Ending, Next, Outcome},
     prestart_checks::{Clearance, Prestart},
     registration::{DRAIN_MARGIN, REPEAT_AFTER},
+    revert_path::RevertPath,
     step_outcome::SOAK_PROBE_FAILURES,
     system_suspension::Suspension,
-    way_back::WayBack,
 };
 pub use self::{
     phase::{Phase, RevertReason, Step},

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::WayBack;
+use super::RevertPath;
 use crate::fleet::{Failure, PhaseKind};
 
 /// The phase of a change. A steady host has no change, and so no phase.
@@ -12,7 +12,8 @@ use crate::fleet::{Failure, PhaseKind};
 #[serde(rename_all = "snake_case")]
 pub enum Phase {
     /// Moving to the new release.
-    Going { step: Step },
+    #[serde(rename = "going")]
+    Updating { step: Step },
     /// Rolling back to the old release.
     Reverting { step: Step, why: RevertReason },
     /// Cancelled before the old process was stopped. The host rejoins the balancer.
@@ -51,7 +52,8 @@ pub enum RevertReason {
     /// The new release failed here.
     Failed,
     /// The fleet requested the rollback.
-    Asked,
+    #[serde(rename = "asked")]
+    Requested,
     /// The change was aborted before anything was stopped, but the old process is gone.
     Abandoned { reason: String },
 }
@@ -97,16 +99,16 @@ pub(crate) enum Ending {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Conditions {
     /// The service is behind a load balancer.
-    pub(crate) headful: bool,
+    pub(crate) has_balancer: bool,
     /// The host stays out of service once stopped.
     pub(crate) park: bool,
     /// There is a new release to start.
-    pub(crate) goal: bool,
-    pub(crate) way_back: WayBack,
+    pub(crate) has_goal: bool,
+    pub(crate) revert_path: RevertPath,
     /// An earlier batch of instances was stopped.
-    pub(crate) touched: bool,
+    pub(crate) has_stopped_batch: bool,
     /// Another batch of instances follows.
-    pub(crate) pending: bool,
+    pub(crate) has_pending_batch: bool,
 }
 
 /// An outcome that is invalid in the current phase. The phase stays unchanged.
@@ -123,13 +125,13 @@ impl Step {
         if matches!(self, Self::Joining | Self::Soaking) { Self::Leaving } else { Self::Checking }
     }
 
-    fn next(self, headful: bool, starts: bool) -> Option<Self> {
+    fn next(self, has_balancer: bool, starts: bool) -> Option<Self> {
         match self {
             Self::Leaving => Some(Self::Settling),
             Self::Checking | Self::Settling => Some(Self::Stopping),
             Self::Stopping => starts.then_some(Self::Starting),
             Self::Starting => Some(Self::Probing),
-            Self::Probing => Some(if headful { Self::Joining } else { Self::Soaking }),
+            Self::Probing => Some(if has_balancer { Self::Joining } else { Self::Soaking }),
             Self::Joining => Some(Self::Soaking),
             Self::Soaking | Self::Idle => None,
         }
@@ -143,54 +145,61 @@ impl Step {
 impl Phase {
     /// The first phase of a change.
     pub(crate) fn first(serving: bool) -> Self {
-        Self::Going { step: if serving { Step::Leaving } else { Step::Checking } }
+        Self::Updating { step: if serving { Step::Leaving } else { Step::Checking } }
     }
 
     /// The transition table.
     pub(crate) fn after(&self, outcome: Outcome, conditions: Conditions) -> Result<Next, InvalidTransition> {
         use Outcome::{Admitted, Done, Failed, GaveUp, Gone, Occupied, Registered, TurnBack};
-        let (restores, barred) = (conditions.way_back.restores(), conditions.way_back.is_barred());
-        let going = |step| Self::Going { step };
+        let restores = conditions.revert_path.restores();
+        let barred = conditions.revert_path.is_barred();
+        let updating = |step| Self::Updating { step };
         let reverting = |step, why: &RevertReason| Self::Reverting { step, why: why.clone() };
         let stuck = |step, failure: &Failure| Self::Stuck { step, failure: failure.clone() };
         let next = match (self, outcome) {
-            (Self::Going { step: Step::Stopping }, Done) if conditions.park => Self::Parked,
-            (Self::Going { step }, Done) => match step.next(conditions.headful, conditions.goal) {
-                Some(step) => going(step),
-                None => return Ok(Next::End(Ending::Changed)),
-            },
-            (Self::Reverting { step, why }, Done) => match (step.next(conditions.headful, restores), why) {
-                (Some(step), why) => reverting(step, why),
-                (None, RevertReason::Abandoned { reason }) => {
-                    return Ok(Next::End(Ending::Abandoned(reason.clone())));
+            (Self::Updating { step: Step::Stopping }, Done) if conditions.park => Self::Parked,
+            (Self::Updating { step }, Done) => {
+                match step.next(conditions.has_balancer, conditions.has_goal) {
+                    Some(step) => updating(step),
+                    None => return Ok(Next::End(Ending::Changed)),
                 }
-                (None, RevertReason::Failed | RevertReason::Asked) => return Ok(Next::End(Ending::Reverted)),
-            },
-            (Self::Stuck { step: Step::Soaking, failure }, Done) if conditions.pending => {
+            }
+            (Self::Reverting { step, why }, Done) => {
+                match (step.next(conditions.has_balancer, restores), why) {
+                    (Some(step), why) => reverting(step, why),
+                    (None, RevertReason::Abandoned { reason }) => {
+                        return Ok(Next::End(Ending::Abandoned(reason.clone())));
+                    }
+                    (None, RevertReason::Failed | RevertReason::Requested) => {
+                        return Ok(Next::End(Ending::Reverted));
+                    }
+                }
+            }
+            (Self::Stuck { step: Step::Soaking, failure }, Done) if conditions.has_pending_batch => {
                 stuck(Step::Leaving, failure)
             }
             (Self::Stuck { step: Step::Soaking, .. }, Done) => return Ok(Next::End(Ending::Reverted)),
             (Self::Stuck { step, failure }, Done) => {
-                stuck(step.next(conditions.headful, restores).unwrap_or(Step::Idle), failure)
+                stuck(step.next(conditions.has_balancer, restores).unwrap_or(Step::Idle), failure)
             }
             (Self::Aborting { reason }, Done) => return Ok(Next::End(Ending::Abandoned(reason.clone()))),
 
-            (Self::Going { step: Step::Checking }, Registered) => going(Step::Leaving),
+            (Self::Updating { step: Step::Checking }, Registered) => updating(Step::Leaving),
             (Self::Reverting { step: Step::Checking, why }, Registered) => reverting(Step::Leaving, why),
             (Self::Stuck { step: Step::Checking, failure }, Registered) => stuck(Step::Leaving, failure),
 
-            (Self::Going { step }, GaveUp(reason)) if step.is_before_stop() => Self::Aborting { reason },
-            (Self::Going { step }, TurnBack) if step.is_before_stop() && !conditions.touched => {
+            (Self::Updating { step }, GaveUp(reason)) if step.is_before_stop() => Self::Aborting { reason },
+            (Self::Updating { step }, TurnBack) if step.is_before_stop() && !conditions.has_stopped_batch => {
                 Self::Aborting { reason: "asked to go back before anything was stopped".to_owned() }
             }
-            // If the old release is barred, the update continues, and the fleet decides what follows.
-            (Self::Going { step }, TurnBack) if !barred => {
-                reverting(step.first_undo_step(), &RevertReason::Asked)
+            // If the old release may not be started again, the update continues, and the fleet decides what follows.
+            (Self::Updating { step }, TurnBack) if !barred => {
+                reverting(step.first_undo_step(), &RevertReason::Requested)
             }
-            (Self::Going { step }, Failed(_)) if !barred => {
+            (Self::Updating { step }, Failed(_)) if !barred => {
                 reverting(step.first_undo_step(), &RevertReason::Failed)
             }
-            (Self::Going { step }, Failed(failure)) => stuck(step.first_undo_step(), &failure),
+            (Self::Updating { step }, Failed(failure)) => stuck(step.first_undo_step(), &failure),
             // Keep the old release running, so that it can serve as soon as it becomes healthy.
             (Self::Reverting { step, .. } | Self::Stuck { step, .. }, Failed(failure)) => {
                 stuck((*step).min(Step::Probing), &failure)
@@ -198,8 +207,8 @@ impl Phase {
 
             // Deregister first if the host may be registered, because a new process must pass its probe before it
             // receives requests.
-            (Self::Going { step }, Gone) => {
-                going(if step.first_undo_step() == Step::Leaving { Step::Leaving } else { Step::Starting })
+            (Self::Updating { step }, Gone) => {
+                updating(if step.first_undo_step() == Step::Leaving { Step::Leaving } else { Step::Starting })
             }
             (Self::Reverting { step, why }, Gone) => reverting(
                 if step.first_undo_step() == Step::Leaving { Step::Leaving } else { Step::Starting },
@@ -215,9 +224,9 @@ impl Phase {
                 reverting(Step::Leaving, &RevertReason::Abandoned { reason: reason.clone() })
             }
 
-            (Self::Parked, Admitted) if conditions.goal => going(Step::Starting),
+            (Self::Parked, Admitted) if conditions.has_goal => updating(Step::Starting),
             (Self::Parked, Admitted) => return Ok(Next::End(Ending::Changed)),
-            (Self::Parked, TurnBack) if restores => reverting(Step::Starting, &RevertReason::Asked),
+            (Self::Parked, TurnBack) if restores => reverting(Step::Starting, &RevertReason::Requested),
             (Self::Parked, TurnBack) if !barred => return Ok(Next::End(Ending::Reverted)),
 
             (phase, outcome) => {
@@ -231,14 +240,14 @@ impl Phase {
     #[must_use]
     pub fn step(&self) -> Option<Step> {
         match self {
-            Self::Going { step } | Self::Reverting { step, .. } | Self::Stuck { step, .. } => Some(*step),
+            Self::Updating { step } | Self::Reverting { step, .. } | Self::Stuck { step, .. } => Some(*step),
             Self::Aborting { .. } | Self::Parked => None,
         }
     }
 
     /// The same phase at another step, if it has steps.
-    pub(crate) fn at(mut self, other: Option<Step>) -> Self {
-        if let Self::Going { step } | Self::Reverting { step, .. } | Self::Stuck { step, .. } = &mut self {
+    pub(crate) fn with_step(mut self, other: Option<Step>) -> Self {
+        if let Self::Updating { step } | Self::Reverting { step, .. } | Self::Stuck { step, .. } = &mut self {
             *step = other.unwrap_or(*step);
         }
         self
@@ -246,14 +255,14 @@ impl Phase {
 
     /// Whether the change is still updating to its goal, rather than rolling back or aborting.
     #[must_use]
-    pub fn is_going(&self) -> bool {
-        matches!(self, Self::Going { .. } | Self::Parked)
+    pub fn is_updating(&self) -> bool {
+        matches!(self, Self::Updating { .. } | Self::Parked)
     }
 
     /// Whether the new release has not been started yet, so the goal can still change.
     pub(crate) fn is_before_start(&self) -> bool {
         match self {
-            Self::Going { step } => *step <= Step::Stopping,
+            Self::Updating { step } => *step <= Step::Stopping,
             Self::Parked => true,
             Self::Reverting { .. } | Self::Aborting { .. } | Self::Stuck { .. } => false,
         }
@@ -263,7 +272,7 @@ impl Phase {
     #[must_use]
     pub fn kind(&self) -> PhaseKind {
         match self {
-            Self::Going { step } => match step {
+            Self::Updating { step } => match step {
                 Step::Checking | Step::Leaving | Step::Settling => PhaseKind::Draining,
                 Step::Stopping => PhaseKind::Stopping,
                 Step::Starting => PhaseKind::Starting,
@@ -282,7 +291,7 @@ impl Phase {
 impl fmt::Display for Phase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Going { step } => step.fmt(f),
+            Self::Updating { step } => step.fmt(f),
             Self::Reverting { step, .. } => write!(f, "reverting ({step})"),
             Self::Stuck { step, .. } => write!(f, "stuck ({step})"),
             Self::Aborting { .. } => f.write_str("aborting"),

@@ -40,22 +40,22 @@ pub(crate) struct Prestart {
 struct LastCheck {
     at: Timestamp,
     checked: BTreeSet<ReleaseId>,
-    outlook: PrestartResult,
+    obstacles: PrestartResult,
 }
 
 impl Prestart {
     fn obstacle_in(&self, order: Order, release: &ReleaseId) -> Option<&String> {
-        let LastCheck { outlook, .. } = self.last_check.as_ref()?;
-        outlook
+        let LastCheck { obstacles, .. } = self.last_check.as_ref()?;
+        obstacles
             .host
             .as_ref()
-            .or(outlook.beside.as_ref().filter(|_| !order.replaces()))
-            .or_else(|| outlook.releases.get(release))
+            .or(obstacles.beside.as_ref().filter(|_| !order.replaces()))
+            .or_else(|| obstacles.releases.get(release))
     }
 
     /// Whether the last check covered this release.
     fn has_checked(&self, release: &ReleaseId) -> bool {
-        self.last_check.as_ref().is_some_and(|found| found.checked.contains(release))
+        self.last_check.as_ref().is_some_and(|check| check.checked.contains(release))
     }
 }
 
@@ -72,7 +72,7 @@ pub(crate) enum Clearance {
 impl Host {
     /// Starts a check when it is due, or immediately if a grant or a report needs the result. Does nothing during a change.
     pub(crate) fn run_prestart_check(&mut self, now: Timestamp) {
-        if self.seen.observed.is_none() || self.seen.staged.is_none() || self.ledger.change.is_some() {
+        if self.latest.observed.is_none() || self.latest.staged.is_none() || self.ledger.change.is_some() {
             return;
         }
         let blocks_grant =
@@ -105,13 +105,13 @@ impl Host {
         let grant = self.grant_to_begin();
         let granted = grant.iter().flat_map(|grant| [&grant.to, &grant.from]).flatten();
         let wanted = self.assigned.iter().flat_map(|(_, assigned)| &assigned.stage);
-        let mut found: Vec<Release> = Vec::new();
+        let mut releases: Vec<Release> = Vec::new();
         for release in self.ledger.serving.iter().chain(granted).chain(wanted) {
-            if self.is_staged(&release.id) && !found.contains(release) {
-                found.push(release.clone());
+            if self.is_staged(&release.id) && !releases.contains(release) {
+                releases.push(release.clone());
             }
         }
-        found
+        releases
     }
 
     /// Whether a newly staged release must be checked before it is reported to the fleet.
@@ -122,7 +122,7 @@ impl Host {
             .any(|id| !assigned.staged.contains(id) && self.is_staged(id) && !self.prestart.has_checked(id))
     }
 
-    pub(crate) fn on_prestart_checked(&mut self, ticket: Ticket, outlook: PrestartResult, now: Timestamp) {
+    pub(crate) fn on_prestart_checked(&mut self, ticket: Ticket, obstacles: PrestartResult, now: Timestamp) {
         if !self.calls.prestart.answered(ticket) {
             return;
         }
@@ -131,14 +131,14 @@ impl Host {
             self.prestart.last_check = None;
             return;
         }
-        match (outlook == PrestartResult::default(), &self.ledger.serving) {
+        match (obstacles == PrestartResult::default(), &self.ledger.serving) {
             (false, _) => self.calls.prestart.schedule(now + BLOCKED_CHECK_INTERVAL),
             (true, Some(_)) => self.calls.prestart.schedule(now + CHECK_INTERVAL),
             // There is nothing to check until a release is staged.
             (true, None) => (),
         }
         let checked = std::mem::take(&mut self.prestart.checking);
-        self.prestart.last_check = Some(LastCheck { at: now, checked, outlook });
+        self.prestart.last_check = Some(LastCheck { at: now, checked, obstacles });
         let mut reported = std::mem::take(&mut self.prestart.reported);
         reported.retain(|release, why| self.staging_obstacle(release) == Some(why));
         self.prestart.reported = reported;
@@ -151,23 +151,30 @@ impl Host {
 
     /// The last result, or `None` during a change.
     pub(crate) fn prestart_result(&self) -> Option<&PrestartResult> {
-        self.prestart.last_check.as_ref().filter(|_| self.ledger.change.is_none()).map(|found| &found.outlook)
+        self.prestart
+            .last_check
+            .as_ref()
+            .filter(|_| self.ledger.change.is_none())
+            .map(|check| &check.obstacles)
     }
 
     /// An obstacle to starting any release, or the current one. Obstacles specific to other releases are ignored.
     pub(crate) fn obstacle(&self) -> Option<String> {
-        let outlook = self.prestart_result()?;
+        let obstacles = self.prestart_result()?;
         let serving = self.ledger.serving.as_ref();
-        outlook.host.as_ref().or_else(|| outlook.releases.get(&serving?.id)).cloned()
+        obstacles.host.as_ref().or_else(|| obstacles.releases.get(&serving?.id)).cloned()
     }
 
     /// The first obstacle found, unless it was already reported for an assigned release.
     pub(crate) fn unreported_obstacle(&self) -> Option<String> {
-        let outlook = self.prestart_result()?;
+        let obstacles = self.prestart_result()?;
         let mut wanted = self.assigned.iter().flat_map(|(_, assigned)| &assigned.stage);
-        let found =
-            outlook.host.as_ref().or(outlook.beside.as_ref()).or_else(|| outlook.releases.values().next());
-        found
+        let obstacle = obstacles
+            .host
+            .as_ref()
+            .or(obstacles.beside.as_ref())
+            .or_else(|| obstacles.releases.values().next());
+        obstacle
             .filter(|why| !wanted.any(|release| self.prestart.reported.get(&release.id) == Some(why)))
             .cloned()
     }
@@ -203,13 +210,13 @@ impl Host {
             return Clearance::Clear;
         };
         // A rollback never restarts the release that it replaces, so that release needs no check.
-        let back = grant.from.as_ref().filter(|_| !self.is_rollback(grant));
-        let back = back.filter(|from| *from != to && self.is_staged(&from.id));
+        let fallback = grant.from.as_ref().filter(|_| !self.is_rollback(grant));
+        let fallback = fallback.filter(|from| *from != to && self.is_staged(&from.id));
         let fresh =
-            self.prestart.last_check.as_ref().is_some_and(|found| now.since(found.at) <= MAX_RESULT_AGE);
+            self.prestart.last_check.as_ref().is_some_and(|check| now.since(check.at) <= MAX_RESULT_AGE);
         if !fresh
             || !self.prestart.has_checked(&to.id)
-            || back.is_some_and(|back| !self.prestart.has_checked(&back.id))
+            || fallback.is_some_and(|fallback| !self.prestart.has_checked(&fallback.id))
         {
             return Clearance::Unknown;
         }
@@ -217,9 +224,10 @@ impl Host {
         if let Some(why) = self.prestart.obstacle_in(order, &to.id) {
             return Clearance::Blocked(why.clone());
         }
-        match back.and_then(|back| Some((back, self.prestart.obstacle_in(order, &back.id)?))) {
-            Some((back, why)) => {
-                Clearance::Blocked(format!("{} runs, and could not be started again: {why}", back.id))
+        match fallback.and_then(|fallback| Some((fallback, self.prestart.obstacle_in(order, &fallback.id)?)))
+        {
+            Some((fallback, why)) => {
+                Clearance::Blocked(format!("{} runs, and could not be started again: {why}", fallback.id))
             }
             None => Clearance::Clear,
         }
@@ -230,7 +238,7 @@ impl Host {
         self.ledger.serving.is_some() && self.is_blockable() && !grant.park
     }
 
-    /// Whether the grant replaces a release that is barred, or no longer assigned to this host.
+    /// Whether the grant replaces a release that may not be started again, or is no longer assigned to this host.
     fn is_rollback(&self, grant: &ChangeGrant) -> bool {
         let wanted = |from: &Release| {
             self.assigned

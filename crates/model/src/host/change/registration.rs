@@ -19,13 +19,13 @@ pub(crate) const DRAIN_MARGIN: Duration = Duration::from_secs(30);
 impl Host {
     /// Repeats the leave or join call if the target's health still does not reflect it.
     pub(crate) fn repeat_if_ineffective(&mut self, now: Timestamp) {
-        let Some(acted_at) = self.wait.acted_at.filter(|acted_at| REPEAT_AFTER <= now.since(*acted_at))
+        let Some(acted_at) = self.wait.acted_at.filter(|acted_at| now.since(*acted_at) >= REPEAT_AFTER)
         else {
             return;
         };
-        let kind = self.ledger.change.as_ref().map(|change| &change.phase);
-        let leaving = kind.is_some_and(|phase| phase.step() == Some(Step::Leaving));
-        let should_repeat = match &self.seen.standing {
+        let current_phase = self.ledger.change.as_ref().map(|change| &change.phase);
+        let leaving = current_phase.is_some_and(|phase| phase.step() == Some(Step::Leaving));
+        let should_repeat = match &self.latest.target_health {
             Some(TargetHealth::Absent) => !leaving,
             Some(TargetHealth::Draining) => !leaving && self.ledger.change.is_some(),
             Some(
@@ -38,7 +38,7 @@ impl Host {
         };
         if should_repeat {
             self.wait.acted_at = Some(acted_at.max(now));
-            self.calls.act.schedule(now);
+            self.calls.action.schedule(now);
         }
     }
 
@@ -48,22 +48,22 @@ impl Host {
         result: Result<Option<Duration>, ObservedFault>,
         now: Timestamp,
     ) {
-        if !self.calls.act.answered(ticket) {
+        if !self.calls.action.answered(ticket) {
             return;
         }
         // Keep the first limit, so that the drain times out even if something keeps registering the target.
         if let (Ok(Some(drain)), None) = (&result, self.wait.drain_limit) {
-            let by = Some(self.wait.elapsed(now).saturating_add(*drain));
-            self.wait.drain_limit = by;
+            let limit = Some(self.wait.elapsed(now).saturating_add(*drain));
+            self.wait.drain_limit = limit;
             if let Some(change) = &mut self.ledger_mut().change {
-                change.drain_limit = by;
+                change.drain_limit = limit;
             }
         }
         self.on_registration_result(result.map(drop), now);
     }
 
     pub(crate) fn on_joined(&mut self, ticket: Ticket, result: Result<(), ObservedFault>, now: Timestamp) {
-        if self.calls.act.answered(ticket) {
+        if self.calls.action.answered(ticket) {
             self.on_registration_result(result, now);
         }
     }
@@ -71,21 +71,21 @@ impl Host {
     fn on_registration_result(&mut self, result: Result<(), ObservedFault>, now: Timestamp) {
         match result {
             Ok(()) => {
-                self.calls.act.succeeded();
-                if self.waits_for_registration() && self.wait.before.is_zero() {
+                self.calls.action.succeeded();
+                if self.waits_for_registration() && self.wait.prior_elapsed.is_zero() {
                     // The deadline counts from the registration, however long that took.
                     (self.wait.began, self.wait.checkpoint) = (now, now);
                 }
                 self.wait.acted_at = Some(now);
-                self.calls.standing.schedule_by(now + MIN_POLL_INTERVAL);
+                self.calls.target_health.schedule_by(now + MIN_POLL_INTERVAL);
             }
             Err(fault) => {
                 if fault.kind == FaultKind::Permanent {
-                    self.wait.denied = Some(Denial { release: false, reason: fault.text.clone() });
+                    self.wait.denied = Some(Denial { caused_by_release: false, reason: fault.text.clone() });
                 }
-                self.calls.act.failed(fault.text, now, BALANCER_BACKOFF, self.setup.seed);
+                self.calls.action.failed(fault.text, now, BALANCER_BACKOFF, self.setup.seed);
                 // The call may have succeeded even though its response was lost.
-                self.calls.standing.schedule(now + MIN_POLL_INTERVAL);
+                self.calls.target_health.schedule(now + MIN_POLL_INTERVAL);
             }
         }
     }
@@ -96,10 +96,10 @@ impl Host {
         step == Some(Step::Joining) && self.wait.acted_at.is_none()
     }
 
-    /// Whether the target is unused, or was so within the join deadline. The host then waits instead of rolling back:
-    /// the release is not at fault, and the old one would receive no requests either.
+    /// Whether the balancer reports the target as unused, or last did so less than `deadlines.join` ago. The host then
+    /// waits instead of rolling back: the release is not at fault, and the old release would get no requests either.
     pub(crate) fn is_unused(&self, now: Timestamp) -> bool {
-        let is_unused_now = matches!(self.seen.standing, Some(TargetHealth::Unused { .. }));
+        let is_unused_now = matches!(self.latest.target_health, Some(TargetHealth::Unused { .. }));
         self.wait
             .unused_at
             .is_some_and(|last| is_unused_now || now.since(last) < self.policy().deadlines.join)
@@ -108,8 +108,11 @@ impl Host {
     /// The policy's drain deadline, extended to cover the drain time that the balancer reported. There is no extension
     /// if no process is running.
     pub(crate) fn drain_limit(&self) -> Duration {
-        let expected =
-            self.wait.drain_limit.filter(|_| !self.nothing_runs()).map(|by| by.saturating_add(DRAIN_MARGIN));
+        let expected = self
+            .wait
+            .drain_limit
+            .filter(|_| !self.nothing_runs())
+            .map(|limit| limit.saturating_add(DRAIN_MARGIN));
         self.policy().deadlines.drain.max(expected.unwrap_or_default())
     }
 }

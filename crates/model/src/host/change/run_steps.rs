@@ -6,9 +6,9 @@ use crate::{
     Timestamp,
     fleet::{ChangeGrant, PhaseKind, Report},
     host::{
-        Change, Denied, Effect, Exit, FaultKind, Freezes, Host, Observation, Phase, Side, Step, Ticket,
+        Change, Denied, Effect, Exit, FaultKind, Host, Observation, Phase, Side, Stalls, Step, Ticket,
         change::{Conditions, Ending, Next, Outcome},
-        observation::{Denial, FreezeState, Liveness},
+        observation::{Denial, Liveness, StallState},
         retries::{KEEPER_BACKOFF, STAGE_BACKOFF},
     },
 };
@@ -24,7 +24,7 @@ impl Host {
             Some(change) => change.phase.step().is_some_and(|step| step.first_undo_step() == Step::Leaving),
             None => grant.from.is_some(),
         };
-        let registered = self.setup.headful && (has_joined || self.calls.act.is_outstanding());
+        let registered = self.setup.has_balancer && (has_joined || self.calls.action.is_outstanding());
         let order = self.order_of(&grant);
         let rejoins = self.reusable_fence(&grant).filter(|_| !order.replaces());
         if order.replaces() {
@@ -33,7 +33,7 @@ impl Host {
             self.begin_overlap(now);
         }
         let phase = match rejoins {
-            Some(_) => Phase::Going { step: Step::Starting },
+            Some(_) => Phase::Updating { step: Step::Starting },
             None => Phase::first(registered && order.replaces()),
         };
         let batches = self.plan_batches(&grant).filter(|_| order.replaces());
@@ -50,8 +50,8 @@ impl Host {
             phase,
             elapsed: Duration::ZERO,
             drain_limit: None,
-            told: order.first(),
-            frozen: Freezes::default(),
+            reported_phase: order.first(),
+            stalls: Stalls::default(),
             order,
             rejoins,
             first_overlap: grant.first_overlap && !order.replaces(),
@@ -70,8 +70,8 @@ impl Host {
         self.enter_step(now);
         self.enter_retirement(now);
         let Some(change) = &self.ledger.change else { return self.resume_steady(now) };
-        (self.wait.before, self.wait.drain_limit) = (change.elapsed, change.drain_limit);
-        self.wait.frozen = FreezeState::resumed(change.frozen, now);
+        (self.wait.prior_elapsed, self.wait.drain_limit) = (change.elapsed, change.drain_limit);
+        self.wait.stalls = StallState::resumed(change.stalls, now);
         let wanted = match &change.phase {
             Phase::Aborting { .. } => change.from.as_ref().map(|release| (release, None)),
             _ => self.target(change).map(|release| (release, change.required_fence())),
@@ -91,7 +91,7 @@ impl Host {
                 self.proceed(Outcome::Gone, now);
             }
             (None, Some(Liveness::Missing | Liveness::Exited(_)))
-                if self.way_back(change).restores() && change.phase.kind() == PhaseKind::Aborting =>
+                if self.revert_path(change).restores() && change.phase.kind() == PhaseKind::Aborting =>
             {
                 self.proceed(self.missing_outcome(), now);
             }
@@ -101,12 +101,12 @@ impl Host {
 
     fn conditions(&self, change: &Change) -> Conditions {
         Conditions {
-            headful: self.setup.headful,
+            has_balancer: self.setup.has_balancer,
             park: change.park,
-            goal: change.goal.is_some(),
-            way_back: self.way_back(change),
-            touched: change.has_touched(),
-            pending: change.has_pending(),
+            has_goal: change.goal.is_some(),
+            revert_path: self.revert_path(change),
+            has_stopped_batch: change.has_stopped_batch(),
+            has_pending_batch: change.has_pending(),
         }
     }
 
@@ -114,9 +114,9 @@ impl Host {
     pub(crate) fn proceed(&mut self, outcome: Outcome, now: Timestamp) {
         let outcome = self.pause_rollback(&outcome, now).unwrap_or(outcome);
         let Some(change) = self.ledger.change.clone() else { return };
-        let outcome = change.escalate(outcome, self.way_back(&change));
+        let outcome = change.escalate(outcome, self.revert_path(&change));
         if change.for_system {
-            self.note_for_system(&outcome);
+            self.record_suspension_failure(&outcome);
         }
         if (change.phase.step(), &outcome) == (Some(Step::Stopping), &Outcome::Done) {
             self.return_to_side_a(&change);
@@ -126,7 +126,7 @@ impl Host {
         }
         match change.phase.after(outcome.clone(), self.conditions(&change)) {
             Ok(Next::Phase(phase)) => {
-                let phase = self.route(&change, phase, &outcome, now);
+                let phase = self.select_batch(&change, phase, &outcome, now);
                 self.move_to(phase, &change, outcome, now);
             }
             Ok(Next::End(ending)) => self.finish(ending, change, now),
@@ -135,43 +135,49 @@ impl Host {
     }
 
     fn move_to(&mut self, phase: Phase, change: &Change, outcome: Outcome, now: Timestamp) {
-        let (fence, kind) = (change.fence, change.kind_of(&phase));
-        let mut told = change.told;
+        let fence = change.fence;
+        let kind = change.kind_of(&phase);
+        let mut reported_phase = change.reported_phase;
         let tail = Some((change.process_fence(), false));
         let was_stuck = matches!(change.phase, Phase::Stuck { .. });
         if let Outcome::Failed(failure) = outcome {
-            if change.phase.is_going() {
+            if change.phase.is_updating() {
                 self.push_report(Report::Failed { fence, failure: failure.clone() }, tail, now);
-                told = PhaseKind::Reverting;
+                reported_phase = PhaseKind::Reverting;
             }
             if kind == PhaseKind::Stuck && !was_stuck {
                 self.push_report(Report::Stuck { fence, failure }, tail, now);
-                told = PhaseKind::Stuck;
+                reported_phase = PhaseKind::Stuck;
             }
         }
         if kind == PhaseKind::Parked {
             self.push_report(Report::Parked { fence }, None, now);
-            told = PhaseKind::Parked;
+            reported_phase = PhaseKind::Parked;
         }
-        if should_report(told, kind) {
+        if should_report(reported_phase, kind) {
             let reason = match &phase {
                 Phase::Aborting { reason } => Some(reason.clone()),
                 _ => None,
             };
-            self.push_report(Report::Moved { fence, from: told, to: kind, reason }, None, now);
-            told = kind;
+            self.push_report(
+                Report::PhaseChanged { fence, from: reported_phase, to: kind, reason },
+                None,
+                now,
+            );
+            reported_phase = kind;
         }
         let phase = self.reverse_overlap(change, phase, now);
         if let Some(change) = &mut self.ledger_mut().change {
             change.rejoins.take_if(|_| phase.step() == Some(Step::Starting));
-            change.told = told;
+            change.reported_phase = reported_phase;
             change.enter(phase);
         }
         self.enter_step(now);
     }
 
     fn finish(&mut self, ending: Ending, change: Change, now: Timestamp) {
-        let (fence, way_back) = (change.fence, self.way_back(&change));
+        let fence = change.fence;
+        let revert_path = self.revert_path(&change);
         let ledger = self.ledger_mut();
         ledger.change = None;
         ledger.returning = false;
@@ -182,12 +188,13 @@ impl Host {
                 Report::Changed { fence }
             }
             Ending::Reverted => {
-                ledger.serving = change.from.filter(|_| way_back.restores());
+                ledger.serving = change.from.filter(|_| revert_path.restores());
                 Report::Reverted { fence }
             }
             Ending::Abandoned(reason) => {
-                // The host restarted the grant's old release. After a broken slot, that may differ from `ledger.serving`.
-                if matches!(change.phase, Phase::Reverting { .. }) && way_back.restores() {
+                // The host restarted the grant's old release, which may differ from `ledger.serving` after
+                // `locks break`.
+                if matches!(change.phase, Phase::Reverting { .. }) && revert_path.restores() {
                     ledger.serving = change.from;
                 }
                 Report::Abandoned { fence, reason }
@@ -200,7 +207,7 @@ impl Host {
         }
         if !change.for_system {
             self.push_report(report, None, now);
-            self.reports.ended(now);
+            self.reports.suppress_end_corrections(now);
         }
         self.calls.collect.schedule(now);
         self.begin_watch(now);
@@ -208,38 +215,38 @@ impl Host {
 
     /// Resets the per-step state and schedules the step's calls.
     pub(crate) fn enter_step(&mut self, now: Timestamp) {
-        self.enter(now);
+        self.begin_wait(now);
         let Some(change) = &self.ledger.change else { return };
         let stuck = matches!(change.phase, Phase::Stuck { .. });
         match change.phase.step() {
-            Some(Step::Checking) => self.calls.standing.schedule(now),
+            Some(Step::Checking) => self.calls.target_health.schedule(now),
             // For a parked host, `next_action` returns `None`.
             Some(Step::Leaving | Step::Stopping | Step::Starting | Step::Joining) | None => {
-                self.calls.act.schedule(now);
+                self.calls.action.schedule(now);
             }
             Some(Step::Probing) => self.calls.probe.schedule(now),
             Some(Step::Soaking) => {
                 self.calls.probe.schedule(now);
-                self.calls.standing.schedule(now);
+                self.calls.target_health.schedule(now);
             }
             Some(Step::Settling | Step::Idle) => {}
         }
-        if stuck && self.expected().is_some() {
-            self.calls.keep.schedule(now);
+        if stuck && self.expected_process().is_some() {
+            self.calls.keep_running.schedule(now);
         }
     }
 
     /// Sends the current step's leave, stop, start or join call when it is due.
-    pub(crate) fn act(&mut self, now: Timestamp) {
+    pub(crate) fn send_action(&mut self, now: Timestamp) {
         let starts =
             self.ledger.change.as_ref().is_some_and(|change| change.phase.step() == Some(Step::Starting));
         // Read the previous process's output first, because the next process logs under the same fence.
-        if !self.calls.act.is_due(now) || (starts && self.reads_tail(now)) {
+        if !self.calls.action.is_due(now) || (starts && self.reads_tail(now)) {
             return;
         }
         let ticket = self.ticket();
-        let Some(effect) = self.next_action(ticket) else { return self.calls.act.reset() };
-        self.calls.act.sent(ticket);
+        let Some(effect) = self.next_action(ticket) else { return self.calls.action.reset() };
+        self.calls.action.sent(ticket);
         self.wait.denied = None;
         self.emit_front(effect);
     }
@@ -247,12 +254,12 @@ impl Host {
     fn next_action(&self, ticket: Ticket) -> Option<Effect> {
         let Some(change) = &self.ledger.change else { return self.returning_action(ticket) };
         let fence = change.fence;
-        let headful = self.setup.headful;
+        let has_balancer = self.setup.has_balancer;
         match change.phase.step() {
             Some(Step::Leaving) => {
                 // A host can stay parked for a long time, so its release is verified when it is admitted.
                 let next = self.target(change).filter(|_| !change.park).map(|release| release.id.clone());
-                headful.then_some(Effect::Leave { ticket, next })
+                has_balancer.then_some(Effect::Leave { ticket, next })
             }
             Some(Step::Stopping) => {
                 let close_socket = change.park || self.target(change).is_none();
@@ -261,22 +268,22 @@ impl Host {
             Some(Step::Starting) => {
                 Some(Effect::VerifyAndStart { ticket, fence, release: self.target(change)?.clone() })
             }
-            Some(Step::Joining) => headful.then_some(Effect::Join { ticket }),
+            Some(Step::Joining) => has_balancer.then_some(Effect::Join { ticket }),
             None if matches!(change.phase, Phase::Aborting { .. }) => {
-                headful.then_some(Effect::Join { ticket })
+                has_balancer.then_some(Effect::Join { ticket })
             }
             _ => None,
         }
     }
 
     pub(crate) fn on_stopped(&mut self, ticket: Ticket, result: Result<Observation, Denied>, now: Timestamp) {
-        if !self.calls.act.answered(ticket) {
+        if !self.calls.action.answered(ticket) {
             return;
         }
         match result {
             Ok(observed) => {
                 self.record_observation(observed, now);
-                self.calls.act.succeeded();
+                self.calls.action.succeeded();
                 self.wait.acted_at = Some(now);
             }
             Err(denied) => self.on_denied("stop", denied, now),
@@ -284,13 +291,13 @@ impl Host {
     }
 
     pub(crate) fn on_started(&mut self, ticket: Ticket, result: Result<Observation, Denied>, now: Timestamp) {
-        if !self.calls.act.answered(ticket) {
+        if !self.calls.action.answered(ticket) {
             return;
         }
         match result {
             Ok(observed) => {
                 self.record_observation(observed, now);
-                self.calls.act.succeeded();
+                self.calls.action.succeeded();
                 if self.ledger.change.is_some() {
                     self.wait.acted_at = Some(now);
                 } else {
@@ -303,7 +310,7 @@ impl Host {
 
     /// Handles an error from the supervisor or the store. A permanent error fails the step; others are retried until its deadline.
     fn on_denied(&mut self, operation: &str, denied: Denied, now: Timestamp) {
-        let (release, is_permanent, reason) = match denied {
+        let (caused_by_release, is_permanent, reason) = match denied {
             Denied::Stale { newest } => {
                 (false, true, format!("{operation}: the supervisor has seen fence {newest}, which is newer"))
             }
@@ -314,18 +321,18 @@ impl Host {
         if is_permanent {
             // The store may have lost the release.
             self.calls.query_staged.schedule(now);
-            self.wait.denied = Some(Denial { release, reason: reason.clone() });
+            self.wait.denied = Some(Denial { caused_by_release, reason: reason.clone() });
         }
         let backoff = if is_permanent { STAGE_BACKOFF } else { KEEPER_BACKOFF };
-        self.calls.act.failed(reason, now, backoff, self.setup.seed);
+        self.calls.action.failed(reason, now, backoff, self.setup.seed);
     }
 }
 
 /// Whether to report a phase. Steps repeated after a reboot are not reported, because the fleet's phases only advance.
-fn should_report(told: PhaseKind, kind: PhaseKind) -> bool {
-    match (told, kind) {
+fn should_report(reported_phase: PhaseKind, kind: PhaseKind) -> bool {
+    match (reported_phase, kind) {
         (_, PhaseKind::Stuck | PhaseKind::Parked) => false,
         (PhaseKind::Parked, _) | (PhaseKind::Aborting, PhaseKind::Reverting) => true,
-        (told, kind) => told < kind,
+        (reported_phase, kind) => reported_phase < kind,
     }
 }

@@ -5,9 +5,9 @@ use crate::{
     fleet::{Cause, ChangeGrant},
     host::{
         Change, Exit, Host, Phase, Step, TargetHealth,
-        change::{Outcome, WayBack},
+        change::{Outcome, RevertPath},
         format_duration,
-        observation::{Liveness, describe_standing},
+        observation::{Liveness, describe_target_health},
         retries::Call,
     },
 };
@@ -15,7 +15,7 @@ use crate::{
 /// The number of consecutive probe failures that fail a soak.
 pub(crate) const SOAK_PROBE_FAILURES: u32 = 2;
 /// The number of consecutive out-of-service readings that fail a soak, about five seconds' worth. This gives the
-/// balancer time to see the host recover from a freeze that was too short to detect.
+/// balancer time to see the host recover from a stall that was too short to detect.
 const SOAK_BAD_READINGS: u32 = 10;
 /// The total number of out-of-service readings that fail a soak. Each pauses the timer, so a flapping host needs a limit.
 const SOAK_BAD_READINGS_TOTAL: u32 = 60;
@@ -23,7 +23,7 @@ const PROBE_NOT_RUN: &str = "the probe could not be made";
 
 impl Host {
     /// The release that should be running now, and its fence if a specific one is required.
-    pub(crate) fn expected(&self) -> Option<(ReleaseId, Option<Fence>)> {
+    pub(crate) fn expected_process(&self) -> Option<(ReleaseId, Option<Fence>)> {
         let Some(change) = &self.ledger.change else {
             return self.ledger.serving.as_ref().map(|release| (release.id.clone(), None));
         };
@@ -42,50 +42,54 @@ impl Host {
     }
 
     /// The outcome of the current step, or `None` while it is in progress.
-    pub(crate) fn judge(&self, now: Timestamp) -> Option<Outcome> {
+    pub(crate) fn step_outcome(&self, now: Timestamp) -> Option<Outcome> {
         let change = self.ledger.change.as_ref()?;
         if self.must_roll_back(change) {
             return Some(Outcome::TurnBack);
         }
-        self.judge_changed(change, now)
-            .or_else(|| self.judge_step(change, now))
-            .or_else(|| self.judge_spared(change, now))
+        self.check_updated_instances(change, now)
+            .or_else(|| self.evaluate_step(change, now))
+            .or_else(|| self.check_surviving_batch(change, now))
     }
 
-    fn judge_step(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
+    fn evaluate_step(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
         match &change.phase {
             Phase::Parked => (!change.park).then_some(Outcome::Admitted),
-            Phase::Aborting { .. } => self.judge_aborting(change, now),
-            Phase::Going { step } | Phase::Reverting { step, .. } | Phase::Stuck { step, .. } => match step {
-                Step::Checking => self.judge_checking(change, now),
-                Step::Leaving => self.judge_leaving(change, now),
-                Step::Settling => (self.policy().settle <= self.wait.elapsed(now)).then_some(Outcome::Done),
-                Step::Stopping => self.judge_stopping(change, now),
-                Step::Starting => self.judge_starting(change, now),
-                Step::Probing => {
-                    self.judge_liveness(change, now).unwrap_or_else(|| self.judge_probing(change, now))
+            Phase::Aborting { .. } => self.evaluate_aborting(change, now),
+            Phase::Updating { step } | Phase::Reverting { step, .. } | Phase::Stuck { step, .. } => {
+                match step {
+                    Step::Checking => self.evaluate_checking(change, now),
+                    Step::Leaving => self.evaluate_leaving(change, now),
+                    Step::Settling => {
+                        (self.policy().settle <= self.wait.elapsed(now)).then_some(Outcome::Done)
+                    }
+                    Step::Stopping => self.evaluate_stopping(change, now),
+                    Step::Starting => self.evaluate_starting(change, now),
+                    Step::Probing => {
+                        self.check_liveness(change, now).unwrap_or_else(|| self.evaluate_probing(change, now))
+                    }
+                    Step::Joining => {
+                        self.check_liveness(change, now).unwrap_or_else(|| self.evaluate_joining(change, now))
+                    }
+                    Step::Soaking => {
+                        self.check_liveness(change, now).unwrap_or_else(|| self.evaluate_soaking(change, now))
+                    }
+                    Step::Idle => None,
                 }
-                Step::Joining => {
-                    self.judge_liveness(change, now).unwrap_or_else(|| self.judge_joining(change, now))
-                }
-                Step::Soaking => {
-                    self.judge_liveness(change, now).unwrap_or_else(|| self.judge_soaking(change, now))
-                }
-                Step::Idle => None,
-            },
+            }
         }
     }
 
     /// Whether the fleet has requested a rollback that the host can perform now.
     fn must_roll_back(&self, change: &Change) -> bool {
-        let way_back = self.way_back(change);
-        if change.must_finish_drain(way_back) {
+        let revert_path = self.revert_path(change);
+        if change.must_finish_drain(revert_path) {
             return false;
         }
-        let requested = change.phase.is_going() && self.grant_of(change).is_some_and(|grant| grant.revert);
+        let requested = change.phase.is_updating() && self.grant_of(change).is_some_and(|grant| grant.revert);
         let is_before_stop = change.phase.step().is_some_and(|step| step < Step::Stopping);
-        let can_abort = is_before_stop && !change.has_touched();
-        requested && (can_abort || !way_back.is_barred())
+        let can_abort = is_before_stop && !change.has_stopped_batch();
+        requested && (can_abort || !revert_path.is_barred())
     }
 
     /// Whether the step's deadline has passed, but the last result predates it and so cannot decide the step.
@@ -94,13 +98,14 @@ impl Host {
         let Some(limit) = self.limit().filter(|limit| self.has_elapsed(*limit, now)) else { return false };
         match change.phase.step() {
             // The call has its own timeout. Verifying a large release is slow, and the response may already be queued.
-            Some(Step::Starting | Step::Stopping) => self.calls.act.is_in_flight(),
-            Some(Step::Probing) => !self.wait.seen_after(self.wait.probed_at, limit),
+            Some(Step::Starting | Step::Stopping) => self.calls.action.is_in_flight(),
+            Some(Step::Probing) => !self.wait.checked_after(self.wait.probed_at, limit),
             Some(Step::Checking | Step::Leaving | Step::Joining) => {
-                self.calls.standing.fault().is_none() && !self.wait.seen_after(self.wait.read_at, limit)
+                self.calls.target_health.fault().is_none()
+                    && !self.wait.checked_after(self.wait.read_at, limit)
             }
             // Out-of-service readings keep their normal interval: they add up to a failure, so they must be spread over time.
-            Some(Step::Soaking) => self.is_in_service() && !self.wait.seen_after(self.wait.read_at, limit),
+            Some(Step::Soaking) => self.is_in_service() && !self.wait.checked_after(self.wait.read_at, limit),
             _ => false,
         }
     }
@@ -110,7 +115,7 @@ impl Host {
         let Some(change) = self.ledger.change.as_ref().filter(|change| !change.is_stuck()) else { return };
         if self.needs_final_check(change, now) {
             let probing = change.phase.step() == Some(Step::Probing);
-            let check = if probing { &mut self.calls.probe } else { &mut self.calls.standing };
+            let check = if probing { &mut self.calls.probe } else { &mut self.calls.target_health };
             // A failing call keeps its backoff. The retry serves as the final check.
             if check.fault().is_none() {
                 check.advance(now);
@@ -118,52 +123,52 @@ impl Host {
         }
     }
 
-    fn judge_checking(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
-        if !self.setup.headful {
+    fn evaluate_checking(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
+        if !self.setup.has_balancer {
             return Some(Outcome::Done);
         }
-        if self.wait.standing_ok {
-            let absent = self.seen.standing == Some(TargetHealth::Absent);
+        if self.wait.health_query_ok {
+            let absent = self.latest.target_health == Some(TargetHealth::Absent);
             return Some(if absent { Outcome::Done } else { Outcome::Registered });
         }
-        self.judge_drain_deadline(change, now)
+        self.check_drain_deadline(change, now)
     }
 
-    fn judge_leaving(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
-        if !self.setup.headful {
+    fn evaluate_leaving(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
+        if !self.setup.has_balancer {
             return Some(Outcome::Done);
         }
-        let drained = match &self.seen.standing {
+        let drained = match &self.latest.target_health {
             Some(TargetHealth::Absent) => true,
             // Without a process, there are no requests in flight.
             Some(TargetHealth::Draining) => self.nothing_runs(),
             _ => false,
         };
         // Polling begins only after the attempt to deregister, so a reading in this step implies that attempt.
-        if self.wait.standing_ok && drained {
+        if self.wait.health_query_ok && drained {
             return Some(Outcome::Done);
         }
-        if let (Phase::Going { .. }, Some(denial)) = (&change.phase, &self.wait.denied) {
+        if let (Phase::Updating { .. }, Some(denial)) = (&change.phase, &self.wait.denied) {
             return Some(Outcome::GaveUp(denial.reason.clone()));
         }
-        self.judge_drain_deadline(change, now)
+        self.check_drain_deadline(change, now)
     }
 
     /// Handles a drain timeout. An update aborts, because the old release can rejoin. A rollback keeps waiting,
     /// unless no process is left to drain.
-    fn judge_drain_deadline(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
+    fn check_drain_deadline(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
         let limit = self.drain_limit();
         if !self.has_elapsed(limit, now) || self.needs_final_check(change, now) {
             return None;
         }
-        if matches!(change.phase, Phase::Going { .. }) {
-            let state = match self.seen.standing.as_ref().filter(|_| self.wait.standing_ok) {
-                Some(standing) => format!("the balancer says {}", describe_standing(standing)),
+        if matches!(change.phase, Phase::Updating { .. }) {
+            let state = match self.latest.target_health.as_ref().filter(|_| self.wait.health_query_ok) {
+                Some(target_health) => format!("the balancer says {}", describe_target_health(target_health)),
                 None => self
                     .calls
-                    .standing
+                    .target_health
                     .fault()
-                    .or(self.calls.act.fault())
+                    .or(self.calls.action.fault())
                     .unwrap_or("no answer from the balancer")
                     .to_owned(),
             };
@@ -175,26 +180,26 @@ impl Host {
         self.nothing_runs().then_some(Outcome::Done)
     }
 
-    fn judge_stopping(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
+    fn evaluate_stopping(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
         if self.wait.acted_at.is_some() {
             return (!self.awaits_other(change)).then_some(Outcome::Done);
         }
         let limit = self.stop_limit();
         if self.has_elapsed(limit, now) && !change.is_stuck() && !self.needs_final_check(change, now) {
-            let why = self.calls.act.fault().unwrap_or("no answer from the supervisor");
+            let why = self.calls.action.fault().unwrap_or("no answer from the supervisor");
             let reason = format!("not stopped within {}: {why}", format_duration(limit));
-            return Some(change.failed(Cause::Surroundings, reason));
+            return Some(change.failed(Cause::Infrastructure, reason));
         }
-        self.judge_denial(change)
+        self.check_denial(change)
     }
 
-    fn judge_denial(&self, change: &Change) -> Option<Outcome> {
+    fn check_denial(&self, change: &Change) -> Option<Outcome> {
         let denial = self.wait.denied.as_ref().filter(|_| !change.is_stuck())?;
-        let cause = if denial.release { Cause::Release } else { Cause::Surroundings };
+        let cause = if denial.caused_by_release { Cause::Release } else { Cause::Infrastructure };
         Some(change.failed(cause, denial.reason.clone()))
     }
 
-    fn judge_starting(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
+    fn evaluate_starting(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
         let Some(wanted) = self.target(change) else { return Some(Outcome::Done) };
         if self.wait.acted_at.is_some() {
             return match self.liveness(&wanted.id, change.required_fence()) {
@@ -203,27 +208,27 @@ impl Host {
                 Liveness::Exited(exit) => Some(self.exited(change, exit, now)),
                 Liveness::Missing if change.is_stuck() => Some(Outcome::Gone),
                 Liveness::Missing => Some(missing_process(change)),
-                Liveness::Unconfirmed => self.judge_unconfirmed(change, now),
+                Liveness::Unconfirmed => self.check_unconfirmed(change, now),
             };
         }
         let limit = self.policy().deadlines.healthy;
         if self.has_elapsed(limit, now) && !change.is_stuck() && !self.needs_final_check(change, now) {
-            let why = self.calls.act.fault().unwrap_or("no answer from the supervisor");
+            let why = self.calls.action.fault().unwrap_or("no answer from the supervisor");
             return Some(change.failed(
-                Cause::Surroundings,
+                Cause::Infrastructure,
                 format!("not started within {}: {why}", format_duration(limit)),
             ));
         }
-        self.judge_denial(change)
+        self.check_denial(change)
     }
 
     /// Returns `None` if the process is running, `Some(None)` to keep waiting, and otherwise the step's outcome.
-    fn judge_liveness(&self, change: &Change, now: Timestamp) -> Option<Option<Outcome>> {
+    fn check_liveness(&self, change: &Change, now: Timestamp) -> Option<Option<Outcome>> {
         let wanted = self.target(change)?;
         let probing = change.phase.step() == Some(Step::Probing);
         match self.liveness(&wanted.id, change.required_fence()) {
             Liveness::Running => None,
-            Liveness::Unconfirmed => Some(self.judge_unconfirmed(change, now)),
+            Liveness::Unconfirmed => Some(self.check_unconfirmed(change, now)),
             // The keeper will restart the process.
             Liveness::Exited(_) if change.is_stuck() && probing => Some(None),
             Liveness::Exited(exit) => Some(Some(self.exited(change, exit, now))),
@@ -232,20 +237,21 @@ impl Host {
         }
     }
 
-    /// Builds the failure for a process exit. The release is not blamed after a freeze, which can cause an exit by
-    /// breaking a connection.
+    /// Builds the failure for a process exit. The release is not blamed if the host has just stalled, because a stall
+    /// can break a connection and so cause the exit.
     fn exited(&self, change: &Change, exit: Exit, now: Timestamp) -> Outcome {
-        let (frozen, limit) = (&self.wait.frozen, self.policy().deadlines.healthy);
-        let reason = format!("{}{}", self.describe_process_exit(exit), frozen.suffix());
-        self.failed(change, frozen.attribute(exit.cause(), limit, now), reason)
+        let stalls = &self.wait.stalls;
+        let limit = self.policy().deadlines.healthy;
+        let reason = format!("{}{}", self.describe_process_exit(exit), stalls.suffix());
+        self.failed(change, stalls.attribute(exit.cause(), limit, now), reason)
     }
 
     /// Reports an infrastructure failure once `call` has been failing for the length of the health deadline.
-    fn judge_failing_call(
+    fn check_failing_call(
         &self,
         change: &Change,
         call: &Call,
-        what: &str,
+        problem: &str,
         now: Timestamp,
     ) -> Option<Outcome> {
         let limit = self.policy().deadlines.healthy;
@@ -254,8 +260,8 @@ impl Host {
             return None;
         }
         let why = call.fault().unwrap_or("no answer");
-        let reason = format!("{what} for {}: {why}{}", format_duration(limit), self.wait.frozen.suffix());
-        Some(change.failed(Cause::Surroundings, reason))
+        let reason = format!("{problem} for {}: {why}{}", format_duration(limit), self.wait.stalls.suffix());
+        Some(change.failed(Cause::Infrastructure, reason))
     }
 
     /// The time at which the step fails because its probe cannot run. `None` if the probe runs or is not needed.
@@ -269,15 +275,15 @@ impl Host {
             .map(|since| since + self.policy().deadlines.healthy)
     }
 
-    fn judge_unconfirmed(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
-        self.judge_failing_call(change, &self.calls.observe, "the supervisor did not say what runs", now)
+    fn check_unconfirmed(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
+        self.check_failing_call(change, &self.calls.observe, "the supervisor did not say what runs", now)
     }
 
-    fn judge_probing(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
-        if !self.setup.probe || 0 < self.wait.probe_passes {
+    fn evaluate_probing(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
+        if !self.setup.probe || self.wait.probe_passes > 0 {
             return Some(Outcome::Done);
         }
-        if let Some(outcome) = self.judge_failing_call(change, &self.calls.probe, PROBE_NOT_RUN, now) {
+        if let Some(outcome) = self.check_failing_call(change, &self.calls.probe, PROBE_NOT_RUN, now) {
             return Some(outcome);
         }
         let limit = self.policy().deadlines.healthy;
@@ -285,71 +291,76 @@ impl Host {
             return None;
         }
         let why = self.wait.probe_error.as_deref().unwrap_or("no answer yet");
-        let frozen = &self.wait.frozen;
-        let (deadline, meanwhile) = (format_duration(limit), frozen.suffix());
-        let reason = format!("the probe did not pass until its deadline of {deadline}: {why}{meanwhile}");
-        Some(change.failed(frozen.attribute(Cause::Release, limit, now), reason))
+        let stalls = &self.wait.stalls;
+        let deadline = format_duration(limit);
+        let stall_suffix = stalls.suffix();
+        let reason = format!("the probe did not pass until its deadline of {deadline}: {why}{stall_suffix}");
+        Some(change.failed(stalls.attribute(Cause::Release, limit, now), reason))
     }
 
-    fn judge_joining(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
-        if !(self.wait.standing_ok && self.wait.acted_at.is_some()) {
+    fn evaluate_joining(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
+        if !(self.wait.health_query_ok && self.wait.acted_at.is_some()) {
             // Balancer API errors do not count against the release. If the new port is rejected permanently, fail the
             // step while the old side still serves.
-            return self.judge_denial(change).filter(|_| self.other_serves() && change.rejoins.is_none());
+            return self.check_denial(change).filter(|_| self.other_serves() && change.rejoins.is_none());
         }
-        let standing = self.seen.standing.as_ref()?;
-        if *standing == TargetHealth::InService {
+        let target_health = self.latest.target_health.as_ref()?;
+        if *target_health == TargetHealth::InService {
             return Some(Outcome::Done);
         }
         let limit = self.policy().deadlines.join;
-        let over = self.has_elapsed(limit, now) && !self.is_unused(now);
-        if !over || change.is_stuck() || self.needs_final_check(change, now) {
+        let timed_out = self.has_elapsed(limit, now) && !self.is_unused(now);
+        if !timed_out || change.is_stuck() || self.needs_final_check(change, now) {
             return None;
         }
-        let frozen = &self.wait.frozen;
-        let (says, meanwhile) = (describe_standing(standing), frozen.suffix());
+        let stalls = &self.wait.stalls;
+        let health_text = describe_target_health(target_health);
+        let stall_suffix = stalls.suffix();
         let reason = format!(
-            "not in service until the deadline of {}: the balancer says {says}{meanwhile}",
+            "not in service until the deadline of {}: the balancer says {health_text}{stall_suffix}",
             format_duration(limit)
         );
-        Some(change.failed(frozen.attribute(standing.cause(), limit, now), reason))
+        Some(change.failed(stalls.attribute(target_health.cause(), limit, now), reason))
     }
 
-    fn judge_soaking(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
-        let (frozen, deadlines) = (&self.wait.frozen, &self.policy().deadlines);
-        if SOAK_PROBE_FAILURES <= self.wait.probe_failures && !frozen.in_grace_period(deadlines.healthy, now)
+    fn evaluate_soaking(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
+        let stalls = &self.wait.stalls;
+        let deadlines = &self.policy().deadlines;
+        if self.wait.probe_failures >= SOAK_PROBE_FAILURES && !stalls.in_grace_period(deadlines.healthy, now)
         {
             let why = self.wait.probe_error.as_deref().unwrap_or("no answer");
-            let reason = format!("the probe failed again after it had passed: {why}{}", frozen.suffix());
+            let reason = format!("the probe failed again after it had passed: {why}{}", stalls.suffix());
             return Some(self.failed(
                 change,
-                frozen.attribute(Cause::Release, deadlines.healthy, now),
+                stalls.attribute(Cause::Release, deadlines.healthy, now),
                 reason,
             ));
         }
-        let flaps = SOAK_BAD_READINGS_TOTAL <= self.wait.total_not_in_service && !self.is_in_service();
-        if (flaps || SOAK_BAD_READINGS <= self.wait.not_in_service)
-            && !frozen.in_grace_period(deadlines.join, now)
+        let flaps = self.wait.total_not_in_service >= SOAK_BAD_READINGS_TOTAL && !self.is_in_service();
+        if (flaps || self.wait.not_in_service >= SOAK_BAD_READINGS)
+            && !stalls.in_grace_period(deadlines.join, now)
             && !self.is_unused(now)
-            && let Some(standing) = &self.seen.standing
+            && let Some(target_health) = &self.latest.target_health
         {
-            let (says, meanwhile) = (describe_standing(standing), frozen.suffix());
-            let reason = format!("left service while soaking: the balancer says {says}{meanwhile}");
-            return Some(change.failed(frozen.attribute(standing.cause(), deadlines.join, now), reason));
+            let health_text = describe_target_health(target_health);
+            let stall_suffix = stalls.suffix();
+            let reason = format!("left service while soaking: the balancer says {health_text}{stall_suffix}");
+            return Some(change.failed(stalls.attribute(target_health.cause(), deadlines.join, now), reason));
         }
-        let healthy = !self.setup.probe || (0 < self.wait.probe_passes && self.calls.probe.fault().is_none());
+        let healthy = !self.setup.probe || (self.wait.probe_passes > 0 && self.calls.probe.fault().is_none());
         // Require a reading from the end of the soak. Earlier ones may be stale, even from before the host deregistered.
-        let looked = !self.setup.headful || self.wait.seen_after(self.wait.read_at, self.policy().soak);
-        if self.has_soaked(now) && healthy && looked && self.is_in_service() {
+        let has_final_reading =
+            !self.setup.has_balancer || self.wait.checked_after(self.wait.read_at, self.policy().soak);
+        if self.has_soaked(now) && healthy && has_final_reading && self.is_in_service() {
             let is_proven = !self.is_first_overlap() || self.has_outlived_other(now);
             return (!self.other_is_registered() && is_proven).then_some(Outcome::Done);
         }
         let timeout = self.policy().soak + deadlines.healthy.max(deadlines.join);
-        if frozen.is_unstable_for(timeout, now) && !change.is_stuck() {
-            let reason = format!("the soak does not come to an end{}", frozen.suffix());
-            return Some(change.failed(Cause::Surroundings, reason));
+        if stalls.is_unstable_for(timeout, now) && !change.is_stuck() {
+            let reason = format!("the soak does not come to an end{}", stalls.suffix());
+            return Some(change.failed(Cause::Infrastructure, reason));
         }
-        self.judge_failing_call(change, &self.calls.probe, PROBE_NOT_RUN, now)
+        self.check_failing_call(change, &self.calls.probe, PROBE_NOT_RUN, now)
     }
 
     pub(crate) fn has_soaked(&self, now: Timestamp) -> bool {
@@ -358,7 +369,7 @@ impl Host {
 
     /// Whether the last reading in this wait was in service. Always true for a headless service.
     pub(crate) fn is_in_service(&self) -> bool {
-        !self.setup.headful || (self.wait.standing_ok && self.wait.not_in_service == 0)
+        !self.setup.has_balancer || (self.wait.health_query_ok && self.wait.not_in_service == 0)
     }
 
     /// The outcome when the expected process is not running.
@@ -366,31 +377,31 @@ impl Host {
         if self.nothing_runs() { Outcome::Gone } else { Outcome::Occupied }
     }
 
-    fn judge_aborting(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
-        match self.way_back(change) {
-            WayBack::Empty => return Some(Outcome::Done),
+    fn evaluate_aborting(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
+        match self.revert_path(change) {
+            RevertPath::Empty => return Some(Outcome::Done),
             // The host rejoins the balancer, but starts no process.
-            WayBack::Unlisted | WayBack::Barred { .. } => {}
-            WayBack::StillServing(_) | WayBack::Rejoin(_) | WayBack::Restart => {
+            RevertPath::Unlisted | RevertPath::Barred { .. } => {}
+            RevertPath::StillServing(_) | RevertPath::Rejoin(_) | RevertPath::Restart => {
                 if change.from.as_ref().is_some_and(|from| self.liveness(&from.id, None) == Liveness::Missing)
                 {
                     return Some(self.missing_outcome());
                 }
             }
         }
-        if !self.setup.headful {
+        if !self.setup.has_balancer {
             return Some(Outcome::Done);
         }
         // A host that was already out of service need not recover now. Its availability is reported afterwards.
         // It must be registered, however long that takes, because a steady host does not register itself.
         let is_registered = self.wait.acted_at.is_some();
         let waited =
-            self.has_elapsed(self.policy().deadlines.join, now) && self.wait.standing_ok && is_registered;
+            self.has_elapsed(self.policy().deadlines.join, now) && self.wait.health_query_ok && is_registered;
         // Polling begins only after the attempt to register.
         (waited || self.is_in_service()).then_some(Outcome::Done)
     }
 }
 
 fn missing_process(change: &Change) -> Outcome {
-    change.failed(Cause::Surroundings, "the supervisor no longer runs it".to_owned())
+    change.failed(Cause::Infrastructure, "the supervisor no longer runs it".to_owned())
 }

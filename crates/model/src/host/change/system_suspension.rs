@@ -65,7 +65,7 @@ impl Host {
             Some(Phase::Stuck { failure, .. }) => Some(&failure.reason),
             _ => self.watch.why.as_ref().map(|(_, why)| why).filter(|_| presence == Presence::Unhealthy),
         };
-        // A service that has recovered must not fail the next trial.
+        // Drop the failure once the service has recovered, or it would fail the trial of the next system.
         let recent = self
             .suspension
             .failure
@@ -86,7 +86,7 @@ impl Host {
         if change.is_some_and(|change| !change.for_system) {
             return;
         }
-        let parks = change.is_some_and(|change| change.park && change.phase.is_going());
+        let parks = change.is_some_and(|change| change.park && change.phase.is_updating());
         match request.filter(|fence| self.ledger.fence <= Some(*fence)) {
             Some(fence) if !parks && self.suspension.failure.is_none() => self.suspend(fence, now),
             None if parks => self.ledger_mut().change.iter_mut().for_each(|change| change.park = false),
@@ -117,12 +117,15 @@ impl Host {
     pub(crate) fn is_for_system(&self, report: &Report) -> bool {
         let is_step = matches!(
             report,
-            Report::Moved { .. } | Report::Failed { .. } | Report::Stuck { .. } | Report::Parked { .. }
+            Report::PhaseChanged { .. }
+                | Report::Failed { .. }
+                | Report::Stuck { .. }
+                | Report::Parked { .. }
         );
         is_step && self.ledger.change.as_ref().is_some_and(|change| change.for_system)
     }
 
-    pub(crate) fn note_for_system(&mut self, outcome: &Outcome) {
+    pub(crate) fn record_suspension_failure(&mut self, outcome: &Outcome) {
         let reason = match outcome {
             Outcome::Failed(failure) => &failure.reason,
             Outcome::GaveUp(reason) => reason,

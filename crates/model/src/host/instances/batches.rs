@@ -13,7 +13,7 @@ use crate::{
     fleet::{Cause, ChangeGrant},
     host::{
         Change, Exit, Host, Phase, Process, Step, TargetHealth,
-        change::{Outcome, WayBack},
+        change::{Outcome, RevertPath},
     },
 };
 
@@ -40,7 +40,7 @@ impl Batches {
         (0..self.count).collect()
     }
 
-    fn is_whole(&self) -> bool {
+    fn covers_all(&self) -> bool {
         self.current == self.all()
     }
 
@@ -64,7 +64,7 @@ impl Batches {
 
 impl Change {
     /// Whether an earlier batch was stopped, so that rejoining the balancer does not undo the change.
-    pub(crate) fn has_touched(&self) -> bool {
+    pub(crate) fn has_stopped_batch(&self) -> bool {
         self.batches.as_ref().is_some_and(|batches| !batches.touched.is_empty())
     }
 
@@ -74,10 +74,10 @@ impl Change {
     }
 
     /// Turns an abandoned drain into a failure if the new release was already started, because that needs a rollback.
-    pub(crate) fn escalate(&self, outcome: Outcome, way_back: WayBack) -> Outcome {
+    pub(crate) fn escalate(&self, outcome: Outcome, revert_path: RevertPath) -> Outcome {
         match outcome {
-            Outcome::GaveUp(reason) if self.has_touched() || self.must_finish_drain(way_back) => {
-                self.failed(Cause::Surroundings, reason)
+            Outcome::GaveUp(reason) if self.has_stopped_batch() || self.must_finish_drain(revert_path) => {
+                self.failed(Cause::Infrastructure, reason)
             }
             outcome => outcome,
         }
@@ -85,11 +85,12 @@ impl Change {
 
     /// The current batch and its position, for `status`: `instance 1 (2 of 3)`.
     pub(crate) fn describe_batch(&self) -> Option<String> {
-        let batches = self.batches.as_ref().filter(|it| !it.is_whole() && !it.current.is_empty())?;
+        let batches = self.batches.as_ref().filter(|it| !it.covers_all() && !it.current.is_empty())?;
         let numbers = batches.current.iter().map(u32::to_string).collect::<Vec<_>>().join(", ");
         let noun = if batches.current.len() == 1 { "instance" } else { "instances" };
-        let (count, pending) = (batches.count as usize, batches.pending.len());
-        Some(match self.phase.is_going() {
+        let count = batches.count as usize;
+        let pending = batches.pending.len();
+        Some(match self.phase.is_updating() {
             true => format!("{noun} {numbers} ({} of {count})", count - pending),
             false if pending == 0 => format!("{noun} {numbers}"),
             false => format!("{noun} {numbers} ({pending} more to roll back)"),
@@ -104,7 +105,7 @@ impl Host {
 
     /// The instances that the current step applies to, or `None` if it applies to all.
     pub(crate) fn batch(&self) -> Option<&Instances> {
-        self.batches().filter(|batches| !batches.is_whole()).map(|batches| &batches.current)
+        self.batches().filter(|batches| !batches.covers_all()).map(|batches| &batches.current)
     }
 
     /// Whether the service has more instances than may change at once.
@@ -118,7 +119,7 @@ impl Host {
         let (size, from) = self.setup.instances_at_once.zip(grant.from.as_ref())?;
         let count = u32::try_from(self.processes().count()).ok()?;
         // After a boot, the last observation may predate the start of the instances.
-        let stays_down = self.is_all_down() && !self.calls.act.is_in_flight();
+        let stays_down = self.is_all_down() && !self.calls.action.is_in_flight();
         if !self.would_batch() || grant.to.is_none() || grant.park || stays_down {
             return None;
         }
@@ -141,14 +142,21 @@ impl Host {
     }
 
     /// Moves to the batch that `next` applies to. Returns the phase in which that batch continues.
-    pub(crate) fn route(&mut self, change: &Change, next: Phase, outcome: &Outcome, now: Timestamp) -> Phase {
+    pub(crate) fn select_batch(
+        &mut self,
+        change: &Change,
+        next: Phase,
+        outcome: &Outcome,
+        now: Timestamp,
+    ) -> Phase {
         let Some(mut batches) = change.batches.clone() else { return next };
-        let (before, after) = (change.phase.step(), next.step());
-        let restores = self.way_back(change).restores();
+        let before = change.phase.step();
+        let after = next.step();
+        let restores = self.revert_path(change).restores();
         let is_batch_done =
             *outcome == Outcome::Done && (Some(Step::Soaking) <= after || before == Some(Step::Soaking));
         let step = match after {
-            _ if change.phase.is_going() && !next.is_going() => {
+            _ if change.phase.is_updating() && !next.is_updating() => {
                 self.plan_rollback(change, &mut batches, after, now)
             }
             // Soak each batch, because a crash-looping old release passes its probe after each restart.
@@ -167,7 +175,7 @@ impl Host {
                 batches.merge();
                 after
             }
-            _ if before == Some(Step::Soaking) && batches.is_whole() && !self.is_all_down() => {
+            _ if before == Some(Step::Soaking) && batches.covers_all() && !self.is_all_down() => {
                 // A rollback has failed its soak, or a process was lost. The healthy instances stay in service.
                 let unhealthy = self.unhealthy();
                 batches.pending = if unhealthy.is_empty() { [0].into() } else { unhealthy.clone() };
@@ -180,12 +188,12 @@ impl Host {
         // All instances of the batch must be stopped before it can start.
         let is_occupied =
             step == Some(Step::Starting) && !was_stopped && !batches.current.is_subset(&self.down());
-        if next.is_going() && step == Some(Step::Stopping) {
+        if next.is_updating() && step == Some(Step::Stopping) {
             batches.touched.extend(&batches.current);
         }
-        let next = next.at(if is_occupied { Some(Step::Leaving) } else { step });
+        let next = next.with_step(if is_occupied { Some(Step::Leaving) } else { step });
         // Once all instances are stopped, the change continues without batches.
-        let ends = batches.is_whole() && (was_stopped || next.step() == Some(Step::Starting));
+        let ends = batches.covers_all() && (was_stopped || next.step() == Some(Step::Starting));
         self.set_batches((!ends).then_some(batches));
         next
     }
@@ -202,8 +210,9 @@ impl Host {
             batches.merge();
             return Some(Step::Leaving);
         }
-        let (unhealthy, broken) = (self.unhealthy(), self.broken());
-        let restores = self.way_back(change).restores();
+        let unhealthy = self.unhealthy();
+        let broken = self.broken();
+        let restores = self.revert_path(change).restores();
         // Without a release to go back to, only the instances that failed are stopped.
         batches.pending = if restores { &batches.touched | &broken } else { &batches.touched & &unhealthy };
         if change.phase.step() == Some(Step::Soaking) {
@@ -211,26 +220,26 @@ impl Host {
             return if batches.current.is_empty() { Some(Step::Idle) } else { step };
         }
         batches.pending = &batches.pending - &batches.current;
-        let only_left = batches.current.is_disjoint(&batches.touched);
+        let only_deregistered = batches.current.is_disjoint(&batches.touched);
         // Without a fallback, leave the updated batch running if the failed instance is in another batch.
-        let is_spared = !restores
+        let keeps_running = !restores
             && Some(Step::Stopping) < change.phase.step()
-            && self.judge_changed(change, now).is_some();
-        if (only_left || is_spared) && batches.current.is_disjoint(&broken) {
+            && self.check_updated_instances(change, now).is_some();
+        if (only_deregistered || keeps_running) && batches.current.is_disjoint(&broken) {
             Some(Step::Probing)
         } else {
             step
         }
     }
 
-    /// Fails a batch that a rollback left running if it does not enter service in time. A stuck change has no other
-    /// deadline, so the pending instances would wait forever.
-    pub(crate) fn judge_spared(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
-        let batch = self.batch().filter(|_| change.is_stuck() && !self.way_back(change).restores())?;
+    /// Sets a deadline for a batch that `plan_rollback` left running, and fails the batch if it is not in service by
+    /// then. A stuck change has no other deadline, so the pending instances would otherwise wait forever.
+    pub(crate) fn check_surviving_batch(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
+        let batch = self.batch().filter(|_| change.is_stuck() && !self.revert_path(change).restores())?;
         let deadlines = &self.policy().deadlines;
-        let is_unhealthy = matches!(self.seen.standing, Some(TargetHealth::Unhealthy { .. }));
+        let is_unhealthy = matches!(self.latest.target_health, Some(TargetHealth::Unhealthy { .. }));
         let is_overdue = match change.phase.step()? {
-            Step::Probing => 0 < self.wait.probe_failures && self.has_elapsed(deadlines.healthy, now),
+            Step::Probing => self.wait.probe_failures > 0 && self.has_elapsed(deadlines.healthy, now),
             Step::Joining => is_unhealthy && self.has_elapsed(deadlines.join, now),
             _ => return None,
         };
@@ -242,15 +251,15 @@ impl Host {
     /// returns its failure.
     pub(crate) fn pause_rollback(&mut self, outcome: &Outcome, now: Timestamp) -> Option<Outcome> {
         let change =
-            self.ledger.change.as_ref().filter(|it| self.way_back(it).restores() && it.has_pending())?;
-        let ends_turn = match change.phase {
+            self.ledger.change.as_ref().filter(|it| self.revert_path(it).restores() && it.has_pending())?;
+        let ends_batch = match change.phase {
             Phase::Reverting { step, .. } => {
-                step == if self.setup.headful { Step::Joining } else { Step::Probing }
+                step == if self.setup.has_balancer { Step::Joining } else { Step::Probing }
             }
             Phase::Stuck { step, .. } => step == Step::Soaking,
             _ => false,
         };
-        let mut batches = change.batches.clone().filter(|_| ends_turn && *outcome == Outcome::Done)?;
+        let mut batches = change.batches.clone().filter(|_| ends_batch && *outcome == Outcome::Done)?;
         let restored = &(&batches.all() - &batches.pending) - &batches.current;
         let (number, (cause, reason)) =
             restored.into_iter().find_map(|number| Some((number, self.failure_of(number, now)?)))?;
@@ -260,11 +269,11 @@ impl Host {
         Some(failed)
     }
 
-    /// After a reboot no instance serves, so all of them continue together.
+    /// Merges the batches after a reboot, when no instance serves anyway, or if the number of instances has changed.
     pub(crate) fn resume_batches(&mut self) {
         let (Some(change), Some(batches)) = (&self.ledger.change, self.batches()) else { return };
         let crashed = |process: &Process| matches!(process, Process::Exited { fence, exit, .. } if *fence == change.fence && *exit != Exit::Unknown);
-        let has_failed = change.phase.is_going() && !self.instances_where(crashed).is_empty();
+        let has_failed = change.phase.is_updating() && !self.instances_where(crashed).is_empty();
         let is_miscounted = self.processes().count() != batches.count as usize;
         let has_rebooted = self.is_all_down() && !has_failed;
         if self.batch().is_some() && (has_rebooted || is_miscounted) {
@@ -285,13 +294,13 @@ impl Host {
     fn merge_batches(&mut self) {
         if let Some(change) = &mut self.ledger_mut().change {
             change.batches.iter_mut().for_each(Batches::merge);
-            change.enter(change.phase.clone().at(Some(Step::Leaving)));
+            change.enter(change.phase.clone().with_step(Some(Step::Leaving)));
         }
     }
 
     fn set_batches(&mut self, batches: Option<Batches>) {
         if self.batches().map(|it| &it.current) != batches.as_ref().map(|it| &it.current) {
-            (self.seen.probe, self.seen.standing) = (None, None);
+            (self.latest.probe, self.latest.target_health) = (None, None);
         }
         if let Some(change) = &mut self.ledger_mut().change {
             change.batches = batches;

@@ -8,26 +8,32 @@ use crate::{
     host::{Observation, Process},
 };
 
-/// Merges the observations of `all` keepers, of which the first `present` are in use.
+/// Merges the observations of a service's keepers, one per instance. Only the first `in_use` belong to instances that
+/// are expected to exist.
 #[must_use]
-pub fn merge_observations(all: &[Observation], present: usize) -> Observation {
-    let fence = all.iter().filter_map(|one| one.fence).max();
-    // Include an unexpected instance beyond `present`, unless it is stopped.
-    let counts = |(number, one): &(usize, &Observation)| *number < present || one.process != Process::Stopped;
-    let parts: Vec<Process> =
-        all.iter().enumerate().filter(counts).map(|(_, one)| one.process.clone()).collect();
+pub fn merge_observations(observations: &[Observation], in_use: usize) -> Observation {
+    let fence = observations.iter().filter_map(|instance| instance.fence).max();
+    // Include an unexpected instance beyond `in_use`, unless it is stopped.
+    let is_included =
+        |(number, instance): &(usize, &Observation)| *number < in_use || instance.process != Process::Stopped;
+    let parts: Vec<Process> = observations
+        .iter()
+        .enumerate()
+        .filter(is_included)
+        .map(|(_, instance)| instance.process.clone())
+        .collect();
     Observation {
         // Sum over all keepers, so that the counter does not decrease when instances are removed.
-        change: all.iter().map(|one| one.change).sum(),
-        process: process(&parts, fence),
-        migration: all.first().and_then(|first| first.migration.clone()),
+        change_count: observations.iter().map(|instance| instance.change_count).sum(),
+        process: merge_processes(&parts, fence),
+        migration: observations.first().and_then(|first| first.migration.clone()),
         fence,
         beside: None,
         instances: if parts.len() > 1 { parts } else { Vec::new() },
     }
 }
 
-fn process(parts: &[Process], newest: Option<Fence>) -> Process {
+fn merge_processes(parts: &[Process], newest: Option<Fence>) -> Process {
     let restarted = parts.iter().map(restarts).sum();
     let exited = parts.iter().find_map(|part| match part {
         Process::Exited { release, fence, exit, note, .. } => Some(Process::Exited {
@@ -63,7 +69,7 @@ fn process(parts: &[Process], newest: Option<Fence>) -> Process {
         pid: *pid,
         restarts: restarted,
         ready: unready.is_none(),
-        unheard: matches!(unready, Some(Process::Running { unheard: true, .. })),
+        readiness_unknown: matches!(unready, Some(Process::Running { readiness_unknown: true, .. })),
         status,
     }
 }

@@ -11,7 +11,7 @@ use crate::{
     host::{
         Change, Effect, Event, Host, Instances, ProbeError, Process, Step, TargetHealth,
         change::{Outcome, SOAK_PROBE_FAILURES},
-        observation::{Liveness, describe_standing},
+        observation::{Liveness, describe_target_health},
         retries::{BALANCER_BACKOFF, Call, KEEPER_BACKOFF},
     },
 };
@@ -54,7 +54,7 @@ impl Host {
             }
             (Some(batches), _) => &batches.all() - &batches.current,
             // Find the unhealthy instance, so that the next change can begin with it.
-            (None, None) if self.would_batch() && 0 < self.wait.probe_failures + self.wait.not_in_service => {
+            (None, None) if self.would_batch() && self.wait.probe_failures + self.wait.not_in_service > 0 => {
                 self.instances_where(|_| true)
             }
             (None, _) => Instances::new(),
@@ -64,7 +64,7 @@ impl Host {
     /// Whether the current batch is draining. Its last results are kept, so that a rollback knows whether to restart it.
     fn is_batch_draining(&self) -> bool {
         let drains = |change: &Change| {
-            change.phase.is_going() && self.step().is_some_and(|step| step < Step::Stopping)
+            change.phase.is_updating() && self.step().is_some_and(|step| step < Step::Stopping)
         };
         self.ledger.change.as_ref().is_some_and(drains)
     }
@@ -87,19 +87,20 @@ impl Host {
                 monitor.probe.sent(ticket);
                 self.emit(Effect::Probe { ticket }.only([number].into()));
             }
-            if self.setup.headful && monitor.health.is_due(now) {
+            if self.setup.has_balancer && monitor.health.is_due(now) {
                 let ticket = self.ticket();
                 monitor.health.sent(ticket);
                 // A cached response must still be newer than the previous reading.
-                let age = if monitor.bad_readings.is_some() { Duration::ZERO } else { self.shared_age(now) };
-                self.emit(Effect::QueryStanding { ticket, age }.only([number].into()));
+                let age =
+                    if monitor.bad_readings.is_some() { Duration::ZERO } else { self.max_cached_age(now) };
+                self.emit(Effect::QueryTargetHealth { ticket, age }.only([number].into()));
             }
         }
         self.monitors = monitors;
     }
 
     /// The maximum age of a cached balancer response. It must not predate the previous batch's join.
-    fn shared_age(&self, now: Timestamp) -> Duration {
+    fn max_cached_age(&self, now: Timestamp) -> Duration {
         now.since(self.wait.began).min(HEALTH_INTERVAL / 2)
     }
 
@@ -111,7 +112,7 @@ impl Host {
     }
 
     /// Handles the event if it is the response to a monitor's call, and returns whether it was.
-    pub(crate) fn answers_monitor(&mut self, event: &Event, now: Timestamp) -> bool {
+    pub(crate) fn handle_monitor_response(&mut self, event: &Event, now: Timestamp) -> bool {
         let seed = self.setup.seed;
         self.monitors.values_mut().any(|monitor| match event {
             Event::Probed { ticket, result } if monitor.probe.answered(*ticket) => {
@@ -128,7 +129,7 @@ impl Host {
                 monitor.probe.schedule(now + PROBE_INTERVAL);
                 true
             }
-            Event::StandingRead { ticket, result, .. } if monitor.health.answered(*ticket) => {
+            Event::TargetHealthRead { ticket, result, .. } if monitor.health.answered(*ticket) => {
                 match result {
                     // An unused target says nothing about its process.
                     Ok(TargetHealth::InService | TargetHealth::Unused { .. }) => monitor.bad_readings = None,
@@ -153,8 +154,8 @@ impl Host {
 
     /// The instances that need a restart: they are down, or their last probe failed. A balancer reading alone is not enough.
     pub(crate) fn broken(&self) -> Instances {
-        let missed = self.monitors.iter().filter(|(_, it)| it.probe_failures.is_some());
-        missed.map(|(number, _)| *number).chain(self.down()).collect()
+        let failing = self.monitors.iter().filter(|(_, it)| it.probe_failures.is_some());
+        failing.map(|(number, _)| *number).chain(self.down()).collect()
     }
 
     /// The failure of an instance outside the current batch, if any.
@@ -164,14 +165,14 @@ impl Host {
             Process::Exited { exit, .. } => {
                 (exit.cause(), self.policy().deadlines.healthy, self.describe_instance_exit(number, *exit))
             }
-            Process::Stopped => return Some((Cause::Surroundings, "its process is gone".to_owned())),
+            Process::Stopped => return Some((Cause::Infrastructure, "its process is gone".to_owned())),
         };
-        Some((self.wait.frozen.attribute(cause, limit, now), reason))
+        Some((self.wait.stalls.attribute(cause, limit, now), reason))
     }
 
     /// The updated instances, each with the state of its new process.
     pub(crate) fn updated_liveness(&self) -> Vec<(u32, Liveness)> {
-        let Some(change) = self.ledger.change.as_ref().filter(|it| it.phase.is_going()) else {
+        let Some(change) = self.ledger.change.as_ref().filter(|it| it.phase.is_updating()) else {
             return Vec::new();
         };
         let (Some(batches), Some(goal)) = (&change.batches, &change.goal) else { return Vec::new() };
@@ -180,8 +181,9 @@ impl Host {
     }
 
     /// Fails the change if an already updated instance has failed.
-    pub(crate) fn judge_changed(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
-        let (frozen, deadlines) = (&self.wait.frozen, &self.policy().deadlines);
+    pub(crate) fn check_updated_instances(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
+        let stalls = &self.wait.stalls;
+        let deadlines = &self.policy().deadlines;
         self.updated_liveness().into_iter().find_map(|(number, liveness)| {
             let (cause, limit, reason) = match liveness {
                 Liveness::Running => self.failed_checks(self.monitors.get(&number)?, now)?,
@@ -189,31 +191,32 @@ impl Host {
                     (exit.cause(), deadlines.healthy, self.describe_instance_exit(number, exit))
                 }
                 Liveness::Missing => {
-                    (Cause::Surroundings, deadlines.healthy, "its process is gone".to_owned())
+                    (Cause::Infrastructure, deadlines.healthy, "its process is gone".to_owned())
                 }
                 Liveness::Unconfirmed => return None,
             };
-            let reason = format!("instance {number} failed after its update: {reason}{}", frozen.suffix());
-            Some(change.failed(frozen.attribute(cause, limit, now), reason))
+            let reason = format!("instance {number} failed after its update: {reason}{}", stalls.suffix());
+            Some(change.failed(stalls.attribute(cause, limit, now), reason))
         })
     }
 
-    /// If the instance has failed its checks, returns the cause, the grace period after a freeze, and the reason.
+    /// If the instance has failed its checks, returns the cause, the grace period after a host stall, and the reason.
     fn failed_checks(&self, monitor: &Monitor, now: Timestamp) -> Option<(Cause, Duration, String)> {
-        let (frozen, deadlines) = (&self.wait.frozen, &self.policy().deadlines);
+        let stalls = &self.wait.stalls;
+        let deadlines = &self.policy().deadlines;
         match (&monitor.probe_failures, &monitor.bad_readings) {
             (Some((count, why)), _)
-                if SOAK_PROBE_FAILURES <= *count && !frozen.in_grace_period(deadlines.healthy, now) =>
+                if *count >= SOAK_PROBE_FAILURES && !stalls.in_grace_period(deadlines.healthy, now) =>
             {
                 Some((Cause::Release, deadlines.healthy, format!("the probe failed: {why}")))
             }
             (_, Some((count, health)))
-                if BAD_READINGS <= *count && !frozen.in_grace_period(deadlines.join, now) =>
+                if *count >= BAD_READINGS && !stalls.in_grace_period(deadlines.join, now) =>
             {
                 Some((
                     health.cause(),
                     deadlines.join,
-                    format!("the balancer says {}", describe_standing(health)),
+                    format!("the balancer says {}", describe_target_health(health)),
                 ))
             }
             _ => None,

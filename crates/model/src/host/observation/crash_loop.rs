@@ -19,14 +19,14 @@ pub(crate) struct Restarts {
 }
 
 impl Restarts {
-    pub(crate) fn note(&mut self, count: u32, now: Timestamp) {
+    pub(crate) fn record(&mut self, count: u32, now: Timestamp) {
         match self.count.replace(count) {
             Some(before) if before < count => self.times.push_back(now),
             // A change has started another process.
             Some(before) if count < before => self.times.clear(),
             _ => (),
         }
-        if LOOP_RESTARTS < self.times.len() {
+        if self.times.len() > LOOP_RESTARTS {
             self.times.pop_front();
         }
     }
@@ -47,8 +47,8 @@ mod tests {
 
     fn restarted_at(times: &[u64]) -> Restarts {
         let mut restarts = Restarts::default();
-        restarts.note(40, at(0));
-        (41..).zip(times).for_each(|(count, secs)| restarts.note(count, at(*secs)));
+        restarts.record(40, at(0));
+        (41..).zip(times).for_each(|(count, secs)| restarts.record(count, at(*secs)));
         restarts
     }
 
@@ -58,7 +58,7 @@ mod tests {
         assert!(!restarted_at(&[1, 200, 400]).is_loop(at(401)));
         let mut restarts = restarted_at(&[1, 500, 510, 520]);
         assert_eq!([579, 580].map(|secs| restarts.is_loop(at(secs))), [true, false]);
-        restarts.note(0, at(521));
+        restarts.record(0, at(521));
         assert!(!restarts.is_loop(at(522)), "a new release runs");
     }
 }

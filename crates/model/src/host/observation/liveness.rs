@@ -33,8 +33,11 @@ impl Host {
     }
 
     /// The processes in an observation that the current step applies to.
-    pub(crate) fn in_batch<'a>(&'a self, seen: Option<&'a Observation>) -> impl Iterator<Item = &'a Process> {
-        let all = (0..).zip(seen.map_or(&[][..], Observation::processes));
+    pub(crate) fn in_batch<'a>(
+        &'a self,
+        observed: Option<&'a Observation>,
+    ) -> impl Iterator<Item = &'a Process> {
+        let all = (0..).zip(observed.map_or(&[][..], Observation::processes));
         all.filter(|(number, _)| self.batch().is_none_or(|batch| batch.contains(number))).map(|(_, it)| it)
     }
 
@@ -72,15 +75,20 @@ impl Host {
         if self.front().is_none() {
             return Liveness::Unconfirmed;
         }
-        let fits = |of: &ReleaseId, under: &Fence| of == release && fence.is_none_or(|fence| fence == *under);
+        let is_expected = |process_release: &ReleaseId, process_fence: &Fence| {
+            process_release == release && fence.is_none_or(|fence| fence == *process_fence)
+        };
         let mut liveness = Liveness::Running;
         for (_, process) in self.processes_of(instances) {
             match process {
-                Process::Running { release: of, fence: under, .. } if fits(of, under) => {}
-                Process::Exited { release: of, fence: under, exit, .. } if fits(of, under) => {
+                Process::Running { release: process_release, fence: process_fence, .. }
+                    if is_expected(process_release, process_fence) => {}
+                Process::Exited { release: process_release, fence: process_fence, exit, .. }
+                    if is_expected(process_release, process_fence) =>
+                {
                     return Liveness::Exited(*exit);
                 }
-                _ => liveness = if self.seen.confirmed { Liveness::Missing } else { Liveness::Unconfirmed },
+                _ => liveness = if self.latest.confirmed { Liveness::Missing } else { Liveness::Unconfirmed },
             }
         }
         liveness

@@ -7,7 +7,7 @@ use crate::{
     fleet::Cause,
     host::{
         Exit, Host, Observation, ObservedFault, ProbeError, Process, Step, TargetHealth, Ticket,
-        observation::{FreezeState, Liveness},
+        observation::{Liveness, StallState},
         retries::{BALANCER_BACKOFF, KEEPER_BACKOFF},
     },
 };
@@ -23,7 +23,7 @@ pub(crate) struct Observations {
     discarded_stale: bool,
     /// The completion time and result of the current process's last probe.
     pub(crate) probe: Option<(Timestamp, Result<(), String>)>,
-    pub(crate) standing: Option<TargetHealth>,
+    pub(crate) target_health: Option<TargetHealth>,
     /// The releases in the store.
     pub(crate) staged: Option<BTreeSet<ReleaseId>>,
 }
@@ -33,7 +33,7 @@ pub(crate) struct Observations {
 pub(crate) struct Wait {
     pub(crate) began: Timestamp,
     /// The time already elapsed when the agent started.
-    pub(crate) before: Duration,
+    pub(crate) prior_elapsed: Duration,
     /// When the elapsed time was last persisted.
     pub(crate) checkpoint: Timestamp,
     /// When the step's leave, stop, start or join call succeeded.
@@ -41,7 +41,7 @@ pub(crate) struct Wait {
     /// The elapsed time by which the drain will be over, according to the balancer.
     pub(crate) drain_limit: Option<Duration>,
     /// The last balancer query succeeded.
-    pub(crate) standing_ok: bool,
+    pub(crate) health_query_ok: bool,
     /// The request time of the last in-service reading.
     pub(crate) in_service_at: Option<Timestamp>,
     /// The number of consecutive out-of-service readings.
@@ -68,14 +68,14 @@ pub(crate) struct Wait {
     /// The start time of the probe in flight.
     pub(crate) probe_sent_at: Timestamp,
     pub(crate) denied: Option<Denial>,
-    pub(crate) frozen: FreezeState,
+    pub(crate) stalls: StallState,
 }
 
 /// A permanent error that ends a step.
 #[derive(Debug, Clone)]
 pub(crate) struct Denial {
     /// The release caused the error.
-    pub(crate) release: bool,
+    pub(crate) caused_by_release: bool,
     pub(crate) reason: String,
 }
 
@@ -97,7 +97,7 @@ impl Exit {
     pub(crate) fn cause(self) -> Cause {
         match self {
             Self::Code(_) | Self::Signal(_) => Cause::Release,
-            Self::Unknown => Cause::Surroundings,
+            Self::Unknown => Cause::Infrastructure,
         }
     }
 }
@@ -105,7 +105,7 @@ impl Exit {
 impl TargetHealth {
     /// The cause of being out of service. Only failed health checks count against the release.
     pub(crate) fn cause(&self) -> Cause {
-        if matches!(self, Self::Unhealthy { .. }) { Cause::Release } else { Cause::Surroundings }
+        if matches!(self, Self::Unhealthy { .. }) { Cause::Release } else { Cause::Infrastructure }
     }
 }
 
@@ -115,8 +115,8 @@ impl Wait {
     }
 
     pub(crate) fn elapsed(&self, now: Timestamp) -> Duration {
-        let until = self.frozen.soak_paused_at().map_or(now, |paused_at| paused_at.min(now));
-        self.before + until.since(self.began)
+        let until = self.stalls.soak_paused_at().map_or(now, |paused_at| paused_at.min(now));
+        self.prior_elapsed + until.since(self.began)
     }
 
     /// The time of the last in-service reading, or the start of the wait if that is later.
@@ -127,23 +127,24 @@ impl Wait {
     /// Excludes `gap` from the elapsed time.
     pub(crate) fn skip(&mut self, gap: Duration) {
         self.began = self.began + gap;
-        self.in_service_at = self.in_service_at.map(|good| good + gap);
+        self.in_service_at = self.in_service_at.map(|at| at + gap);
     }
 
     /// The time at which the elapsed time reaches `length`.
-    pub(crate) fn reaches(&self, length: Duration) -> Timestamp {
-        self.began + length.saturating_sub(self.before)
+    pub(crate) fn deadline_after(&self, length: Duration) -> Timestamp {
+        self.began + length.saturating_sub(self.prior_elapsed)
     }
 
-    /// Whether a check at `at` was made at least `length` into the wait. Only such a check can prove a timeout, and an
-    /// agent that was frozen past the deadline has none.
-    pub(crate) fn seen_after(&self, at: Option<Timestamp>, length: Duration) -> bool {
+    /// Whether a check at `at` was made at least `length` into the wait. Only such a check can prove a timeout; an agent
+    /// that was stalled past the deadline has not made one yet.
+    pub(crate) fn checked_after(&self, at: Option<Timestamp>, length: Duration) -> bool {
         at.is_some_and(|at| length <= self.elapsed(at))
     }
 
     /// The delay before the next poll. It grows with the elapsed time, and shrinks near the known end of a drain.
-    pub(crate) fn poll(&self, sent_at: Timestamp, now: Timestamp) -> Duration {
-        let (latency, elapsed) = (now.since(sent_at), self.elapsed(now));
+    pub(crate) fn poll_interval(&self, sent_at: Timestamp, now: Timestamp) -> Duration {
+        let latency = now.since(sent_at);
+        let elapsed = self.elapsed(now);
         let interval = match self.drain_limit {
             Some(end) => elapsed.min(elapsed.abs_diff(end)) / DRAIN_DIVISOR,
             None => elapsed / ELAPSED_DIVISOR,
@@ -168,7 +169,7 @@ impl Host {
         match result {
             Ok(observed) => {
                 self.calls.observe.succeeded();
-                let first = self.seen.observed.is_none();
+                let first = self.latest.observed.is_none();
                 self.record_observation(observed, now);
                 if first {
                     self.resume(now);
@@ -180,19 +181,22 @@ impl Host {
 
     /// Records an observation. If a newer one has already arrived, queries the supervisor again instead.
     pub(crate) fn record_observation(&mut self, observed: Observation, now: Timestamp) {
-        let older = self.seen.observed.as_ref().is_some_and(|last| observed.change < last.change);
-        self.seen.discarded_stale = older && !self.seen.discarded_stale;
-        if self.seen.discarded_stale {
-            self.seen.confirmed = false;
+        let older =
+            self.latest.observed.as_ref().is_some_and(|last| observed.change_count < last.change_count);
+        self.latest.discarded_stale = older && !self.latest.discarded_stale;
+        if self.latest.discarded_stale {
+            self.latest.confirmed = false;
             return self.calls.observe.schedule(now);
         }
-        let front = observed.of(self.ledger.front());
-        let ids = |of: Option<&Observation>| self.in_batch(of).filter_map(process_id).collect::<Vec<_>>();
-        let ready = |of: Option<&Observation>| self.in_batch(of).all(is_ready);
+        let front = observed.side(self.ledger.front());
+        let ids = |observation: Option<&Observation>| {
+            self.in_batch(observation).filter_map(process_id).collect::<Vec<_>>()
+        };
+        let ready = |observation: Option<&Observation>| self.in_batch(observation).all(is_ready);
         if ids(Some(front)) != ids(self.front()) {
             // The process has changed, so earlier probe results no longer apply.
             (self.wait.probe_passes, self.wait.probe_failures, self.wait.probe_error) = (0, 0, None);
-            self.seen.probe = None;
+            self.latest.probe = None;
             // A probe in flight also refers to the previous process.
             if self.calls.probe.is_in_flight() {
                 self.calls.probe.supersede(now);
@@ -202,27 +206,26 @@ impl Host {
             // Readiness has changed, so probe immediately.
             self.calls.probe.advance(now);
         }
-        // The second older response may be merely slow too. A running migration must not then seem lost.
-        let is_overtaken = self
-            .seen
-            .observed
-            .as_ref()
-            .is_some_and(|last| observed.change < last.change && observed.migration != last.migration);
+        // A second outdated response in a row is accepted, but it too may merely have been delayed. If it disagrees
+        // about the migration, query again, so that a running migration does not appear lost.
+        let is_overtaken = self.latest.observed.as_ref().is_some_and(|last| {
+            observed.change_count < last.change_count && observed.migration != last.migration
+        });
         if is_overtaken {
             self.calls.observe.schedule(now);
         }
-        self.seen.observed = Some(observed);
-        self.seen.confirmed = !is_overtaken;
+        self.latest.observed = Some(observed);
+        self.latest.confirmed = !is_overtaken;
     }
 
     /// Handles a supervisor notification. It is dropped if it is outdated or precedes the first observation.
     pub(crate) fn on_process_changed(&mut self, observed: Observation, now: Timestamp) {
-        let Some(last) = &self.seen.observed else { return };
-        if observed.change < last.change {
+        let Some(last) = &self.latest.observed else { return };
+        if observed.change_count < last.change_count {
             return self.calls.observe.schedule(now);
         }
         self.record_observation(observed, now);
-        self.seen.confirmed = false;
+        self.latest.confirmed = false;
         if self.needs_confirmation() {
             self.calls.observe.schedule(now);
         }
@@ -230,55 +233,55 @@ impl Host {
 
     /// Whether a notification shows an unexpected process state. It may be stale, so a direct query must confirm it.
     fn needs_confirmation(&self) -> bool {
-        self.expected()
+        self.expected_process()
             .is_some_and(|(release, fence)| self.liveness(&release, fence) == Liveness::Unconfirmed)
             || self.updated_liveness().iter().any(|(_, liveness)| *liveness == Liveness::Unconfirmed)
     }
 
-    pub(crate) fn on_standing_read(
+    pub(crate) fn on_target_health_read(
         &mut self,
         ticket: Ticket,
         age: Duration,
         result: Result<TargetHealth, ObservedFault>,
         now: Timestamp,
     ) {
-        if !self.calls.standing.answered(ticket) {
+        if !self.calls.target_health.answered(ticket) {
             return;
         }
         match result {
-            Ok(standing) => {
-                self.calls.standing.succeeded();
-                self.wait.standing_ok = true;
+            Ok(target_health) => {
+                self.calls.target_health.succeeded();
+                self.wait.health_query_ok = true;
                 self.wait.read_at = Some(self.wait.query_sent_at - age);
                 self.wait.readings += 1;
-                let good = standing == TargetHealth::InService;
-                if good {
+                let in_service = target_health == TargetHealth::InService;
+                if in_service {
                     self.wait.in_service_at = self.wait.read_at;
                 }
-                self.wait.not_in_service = if good { 0 } else { self.wait.not_in_service + 1 };
+                self.wait.not_in_service = if in_service { 0 } else { self.wait.not_in_service + 1 };
                 // Some balancers accept a target again only after its drain has ended.
                 let rejoins =
                     self.ledger.change.as_ref().is_some_and(|change| {
                         change.may_rejoin() && change.phase.step() == Some(Step::Joining)
                     });
-                if matches!(standing, TargetHealth::Unused { .. })
-                    || (rejoins && standing == TargetHealth::Draining)
+                if matches!(target_health, TargetHealth::Unused { .. })
+                    || (rejoins && target_health == TargetHealth::Draining)
                 {
                     self.wait.unused_at = Some(now);
                 }
-                self.seen.standing = Some(standing);
-                self.wait.total_not_in_service += u32::from(!good && !self.is_unused(now));
-                let interval = match self.standing_interval() {
+                self.latest.target_health = Some(target_health);
+                self.wait.total_not_in_service += u32::from(!in_service && !self.is_unused(now));
+                let interval = match self.health_poll_interval() {
                     // Measure the interval from the original request of a cached response.
                     Some(interval) => interval.saturating_sub(age),
-                    None => self.wait.poll(self.wait.query_sent_at, now),
+                    None => self.wait.poll_interval(self.wait.query_sent_at, now),
                 };
-                self.calls.standing.schedule(now + interval);
+                self.calls.target_health.schedule(now + interval);
                 self.repeat_if_ineffective(now);
             }
             Err(fault) => {
-                self.wait.standing_ok = false;
-                self.calls.standing.failed(fault.text, now, BALANCER_BACKOFF, self.setup.seed);
+                self.wait.health_query_ok = false;
+                self.calls.target_health.failed(fault.text, now, BALANCER_BACKOFF, self.setup.seed);
             }
         }
     }
@@ -297,7 +300,7 @@ impl Host {
         };
         self.calls.probe.succeeded();
         self.wait.probed_at = Some(self.wait.probe_sent_at);
-        self.seen.probe = Some((now, result.clone()));
+        self.latest.probe = Some((now, result.clone()));
         match result {
             Ok(()) => {
                 (self.wait.probe_passes, self.wait.probe_failures, self.wait.probe_error) =
@@ -314,10 +317,10 @@ impl Host {
     }
 
     /// Starts a new wait, discarding the previous one's results and calls. An earlier notification may now need confirmation.
-    pub(crate) fn enter(&mut self, now: Timestamp) {
-        self.wait = Wait { frozen: self.wait.frozen.carried(), ..Wait::new(now) };
-        self.calls.act.supersede(now);
-        self.calls.standing.reset();
+    pub(crate) fn begin_wait(&mut self, now: Timestamp) {
+        self.wait = Wait { stalls: self.wait.stalls.carry_over(), ..Wait::new(now) };
+        self.calls.action.supersede(now);
+        self.calls.target_health.reset();
         self.calls.probe.reset();
         if self.needs_confirmation() {
             self.calls.observe.schedule(now);
@@ -345,8 +348,8 @@ pub(crate) fn describe_exit(exit: Exit) -> String {
     }
 }
 
-pub(crate) fn describe_standing(standing: &TargetHealth) -> String {
-    match standing {
+pub(crate) fn describe_target_health(target_health: &TargetHealth) -> String {
+    match target_health {
         TargetHealth::Absent => "absent".to_owned(),
         TargetHealth::Initial => "initial".to_owned(),
         TargetHealth::InService => "in service".to_owned(),

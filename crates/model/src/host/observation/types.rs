@@ -69,7 +69,8 @@ pub enum Process {
         status: Option<String>,
         /// A readiness notification may have been lost, because the keeper died and was replaced.
         #[serde(default)]
-        unheard: bool,
+        #[serde(rename = "unheard")]
+        readiness_unknown: bool,
     },
     /// Exited unexpectedly. The keeper restarts the process after a delay if automatic restarts are enabled.
     Exited {
@@ -129,7 +130,8 @@ pub enum MigrationRun {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Observation {
     /// A change counter. Callers pass the last value that they saw to wait for the next change.
-    pub change: u64,
+    #[serde(rename = "change")]
+    pub change_count: u64,
     /// The merged state of all instances.
     pub process: Process,
     /// The last migration, with its release.
@@ -139,7 +141,7 @@ pub struct Observation {
     /// The process of each instance, in order. Empty if the service has only one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub instances: Vec<Process>,
-    /// The observation of side B, if there is one. `change` includes its changes.
+    /// The observation of side B, if there is one. `change_count` includes its changes.
     #[serde(skip)]
     pub beside: Option<Box<Observation>>,
 }
@@ -147,13 +149,13 @@ pub struct Observation {
 impl Observation {
     /// Attaches the observation of side B.
     #[must_use]
-    pub fn with(self, beside: Self) -> Self {
-        Self { change: self.change + beside.change, beside: Some(Box::new(beside)), ..self }
+    pub fn with_side_b(self, beside: Self) -> Self {
+        Self { change_count: self.change_count + beside.change_count, beside: Some(Box::new(beside)), ..self }
     }
 
     /// The observation of one side.
     #[must_use]
-    pub fn of(&self, side: Side) -> &Self {
+    pub fn side(&self, side: Side) -> &Self {
         self.beside.as_deref().filter(|_| side == Side::B).unwrap_or(self)
     }
 

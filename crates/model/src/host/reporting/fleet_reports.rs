@@ -44,6 +44,7 @@ enum Kind {
 enum Topic {
     Ended,
     MigrationEnded,
+    /// The release that the host is running.
     Runs,
     Overlap(Overlap),
     Availability,
@@ -69,12 +70,12 @@ impl Reports {
     /// The times at which a report is due again, or an output read times out.
     pub(crate) fn deadlines(&self) -> impl Iterator<Item = Timestamp> {
         let tails = self.tails.iter().map(|tail| tail.until);
-        let again = self.reported.values().map(|reported| *reported + RETRY_DELAY);
-        tails.chain(again).chain([self.next_request_at])
+        let retries = self.reported.values().map(|reported| *reported + RETRY_DELAY);
+        tails.chain(retries).chain([self.next_request_at])
     }
 
     /// Suppresses corrections until the assignment has had time to reflect the final report of a change or migration.
-    pub(crate) fn ended(&mut self, now: Timestamp) {
+    pub(crate) fn suppress_end_corrections(&mut self, now: Timestamp) {
         self.reported.insert(Topic::Ended, now);
         self.reported.insert(Topic::MigrationEnded, now);
     }
@@ -125,13 +126,14 @@ impl Host {
             return;
         }
         if let Some(first) = self.ledger.reports.front() {
-            let (id, report) = (first.id, first.report.clone());
+            let id = first.id;
+            let report = first.report.clone();
             if !self.reports.tails.iter().any(|tail| tail.report == id) {
                 self.propose(id, report, Kind::Queued);
             }
             return;
         }
-        if self.seen.observed.is_none() {
+        if self.latest.observed.is_none() {
             return;
         }
         let overlap = self.overlap();
@@ -155,7 +157,7 @@ impl Host {
                 let text = "the release is not staged here";
                 return self.decline(grant.fence, text, now);
             }
-            Some(grant) if self.reports.next_request_at <= now && self.seen.staged.is_some() => {
+            Some(grant) if self.reports.next_request_at <= now && self.latest.staged.is_some() => {
                 match self.clearance(&grant, now) {
                     Clearance::Clear => Some(self.begin_request(&grant)),
                     Clearance::Unknown => None,
@@ -198,12 +200,12 @@ impl Host {
     /// Whether the grant's release is staged or not needed. Also true until the store has responded, so that the host waits.
     fn may_have_release(&self, grant: &ChangeGrant) -> bool {
         let needed = grant.to.as_ref().filter(|_| !grant.park);
-        self.seen.staged.is_none() || needed.is_none_or(|release| self.is_staged(&release.id))
+        self.latest.staged.is_none() || needed.is_none_or(|release| self.is_staged(&release.id))
     }
 
     fn decline(&mut self, fence: Fence, reason: &str, now: Timestamp) {
         self.ledger_mut().fence = Some(fence);
-        self.reports.ended(now);
+        self.reports.suppress_end_corrections(now);
         self.push_report(Report::Abandoned { fence, reason: reason.to_owned() }, None, now);
         self.report(now);
     }
@@ -219,7 +221,7 @@ impl Host {
         let old = grant.from.as_ref().filter(|_| !order.replaces());
         let reason = old.map(|old| format!("beside {}", old.id));
         (
-            Report::Moved { fence, from: reported, to: order.first(), reason },
+            Report::PhaseChanged { fence, from: reported, to: order.first(), reason },
             Kind::Begin(fence, order.first()),
         )
     }
@@ -236,7 +238,7 @@ impl Host {
         }
         let steady = self.ledger.change.is_none() && assigned.change.is_none() && !assigned.held_by_system;
         if steady && assigned.current != self.ledger.serving && unreported(&Topic::Runs) {
-            let report = Report::Runs { release: self.ledger.serving.clone() };
+            let report = Report::CurrentRelease { release: self.ledger.serving.clone() };
             return Some((report, Kind::Correction(Topic::Runs)));
         }
         if let Some(availability) =
@@ -254,10 +256,10 @@ impl Host {
         {
             let report = Report::Availability {
                 availability: Availability::Out,
-                cause: Cause::Surroundings,
+                cause: Cause::Infrastructure,
                 reason: failure.reason.clone(),
                 tail: "".into(),
-                of: None,
+                release: None,
             };
             return Some((report, Kind::Correction(Topic::Availability)));
         }
@@ -271,9 +273,11 @@ impl Host {
             let kind = Kind::Correction(Topic::Staged(release.clone()));
             return Some((Report::Staged { release }, kind));
         }
-        if let Some(release) = self.lost(assigned).filter(|id| unreported(&Topic::NotStaged((*id).clone()))) {
-            let (release, reason) =
-                (release.clone(), "it is gone from the host, and fetched again".to_owned());
+        if let Some(release) =
+            self.missing_release(assigned).filter(|id| unreported(&Topic::NotStaged((*id).clone())))
+        {
+            let release = release.clone();
+            let reason = "it is gone from the host, and fetched again".to_owned();
             let kind = Kind::Correction(Topic::NotStaged(release.clone()));
             return Some((Report::NotStaged { release, reason }, kind));
         }
@@ -311,10 +315,10 @@ impl Host {
     }
 
     /// An assigned release that the fleet lists as staged, but that is missing from the store.
-    fn lost<'a>(&self, assigned: &'a ServiceAssignment) -> Option<&'a ReleaseId> {
-        let here = self.seen.staged.as_ref()?;
+    fn missing_release<'a>(&self, assigned: &'a ServiceAssignment) -> Option<&'a ReleaseId> {
+        let staged = self.latest.staged.as_ref()?;
         let wanted = assigned.stage.iter().map(|release| &release.id);
-        wanted.into_iter().find(|id| assigned.staged.contains(*id) && !here.contains(*id))
+        wanted.into_iter().find(|id| assigned.staged.contains(*id) && !staged.contains(*id))
     }
 
     pub(crate) fn on_report_answered(
@@ -332,8 +336,8 @@ impl Host {
             (Kind::Queued, answer) => {
                 // During a change, the next step persists the ledger anyway, so avoid a write that would delay it. A crash before
                 // then only causes a duplicate report.
-                let changes = self.ledger.change.is_some();
-                let ledger = if changes { &mut self.ledger } else { self.ledger_mut() };
+                let is_changing = self.ledger.change.is_some();
+                let ledger = if is_changing { &mut self.ledger } else { self.ledger_mut() };
                 if let Some(reported) = ledger.reports.pop_front()
                     && let Answer::Refused(why) = answer
                 {

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Timestamp,
     host::{
-        Host, Instances, Other, Process, Side,
-        observation::{describe_exit, describe_standing},
+        Host, Instances, OtherSideRelease, Process, Side,
+        observation::{describe_exit, describe_target_health},
     },
 };
 
@@ -26,13 +26,14 @@ pub struct Health {
     /// The last probe of the current processes, if any.
     pub probe: Option<Probe>,
     /// The last target health from the balancer. `None` before its first response, and for a headless service.
-    pub standing: Option<String>,
+    #[serde(rename = "standing")]
+    pub target_health: Option<String>,
     /// The first port of these processes, if they are on side B.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub beside: Option<u16>,
     /// The release that remains on the other side.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub other: Option<Other>,
+    pub other: Option<OtherSideRelease>,
     /// The service keeps exiting, though it may be up at the moment.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub crash_loop: bool,
@@ -78,8 +79,8 @@ impl Host {
     #[must_use]
     pub fn stable_instances(&self, now: Timestamp) -> Instances {
         // A loop is detected for the whole service. It is attributed to the instances with the most restarts.
-        let most = self.processes().map(|(_, process)| instance(process).restarts).max().unwrap_or(0);
-        let is_looping = |restarts| self.watch.restarts.is_loop(now) && most.div_ceil(2) <= restarts;
+        let max_restarts = self.processes().map(|(_, process)| instance(process).restarts).max().unwrap_or(0);
+        let is_looping = |restarts| self.watch.restarts.is_loop(now) && max_restarts.div_ceil(2) <= restarts;
         self.instances_where(|process| match process {
             Process::Running { ready, restarts, .. } => {
                 (*ready || !self.setup.notifies_ready) && !is_looping(*restarts)
@@ -104,12 +105,12 @@ impl Host {
             instances_wanted: (wanted as usize != processes.len()).then_some(wanted),
             ready: ready.filter(|_| self.setup.notifies_ready),
             status,
-            probe: self.seen.probe.as_ref().map(|(at, result)| Probe {
+            probe: self.latest.probe.as_ref().map(|(at, result)| Probe {
                 passed: result.is_ok(),
                 ago: now.since(*at),
                 reason: result.clone().err().unwrap_or_default(),
             }),
-            standing: self.seen.standing.as_ref().map(describe_standing),
+            target_health: self.latest.target_health.as_ref().map(describe_target_health),
             beside: self.ledger.sides.as_ref().filter(|sides| sides.front == Side::B).map(|sides| sides.port),
             other: self.ledger.other().cloned(),
         }

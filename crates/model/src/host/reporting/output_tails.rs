@@ -27,7 +27,9 @@ impl Host {
                 let ticket = self.ticket();
                 let tail = &mut self.reports.tails[at];
                 tail.ticket = Some(ticket);
-                let (fence, migration, side) = (tail.fence, tail.migration, tail.side);
+                let fence = tail.fence;
+                let migration = tail.migration;
+                let side = tail.side;
                 self.emit(Effect::ReadTail { ticket, fence, migration }.on(side));
             }
         }

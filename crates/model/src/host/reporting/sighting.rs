@@ -9,7 +9,7 @@ use crate::{
     fleet::{Availability, PhaseKind},
     host::{
         Change, Health, Host, Phase, Process, Step, TargetHealth, format_duration,
-        observation::describe_standing,
+        observation::describe_target_health,
     },
 };
 
@@ -30,7 +30,8 @@ pub struct Sighting {
     /// The host's own view of its availability. Unknown until the first checks complete.
     pub availability: Availability,
     /// The current problem, if any, and the time of the next retry.
-    pub trouble: Option<String>,
+    #[serde(rename = "trouble")]
+    pub problem: Option<String>,
     /// An obstacle found by the prestart check.
     #[serde(default)]
     pub obstacle: Option<String>,
@@ -68,7 +69,7 @@ impl Host {
         let pending_grant = self.grant_to_begin();
         let phase = match (change, &pending_grant) {
             // Each batch repeats the steps, but the phase reported to the fleet never moves backwards.
-            (Some(change), _) if change.batches.is_some() => change.told,
+            (Some(change), _) if change.batches.is_some() => change.reported_phase,
             (Some(change), _) => change.kind_of(&change.phase),
             (None, Some(_)) => PhaseKind::Granted,
             (None, None) => PhaseKind::Steady,
@@ -91,14 +92,14 @@ impl Host {
                 (Some(_), _) => Availability::Out,
                 (None, availability) => availability.unwrap_or(Availability::Unknown),
             },
-            trouble: self.trouble(now),
+            problem: self.current_problem(now),
             obstacle: self.obstacle(),
-            obstacle_beside: self.prestart_result().and_then(|outlook| outlook.beside.clone()),
+            obstacle_beside: self.prestart_result().and_then(|obstacles| obstacles.beside.clone()),
             waits_for: self.waits_for(now),
             pid,
             restarts,
             health: self.health(now),
-            staged: self.seen.staged.clone().unwrap_or_default(),
+            staged: self.latest.staged.clone().unwrap_or_default(),
             staging: self.staging.current.clone(),
             staging_progress: None,
             unanswered: self.ledger.reports.len(),
@@ -113,16 +114,16 @@ impl Host {
 
     /// Whether either side is in service during an overlap.
     fn is_either_side_serving(&self, change: &Change) -> bool {
-        let front = match &self.seen.standing {
-            Some(standing) => *standing == TargetHealth::InService,
+        let front = match &self.latest.target_health {
+            Some(target_health) => *target_health == TargetHealth::InService,
             // There has been no balancer reading since the sides were swapped back.
-            None => !change.phase.is_going() && change.rejoins.is_some(),
+            None => !change.phase.is_updating() && change.rejoins.is_some(),
         };
         self.other_serves() || (front && !self.nothing_runs())
     }
 
     /// Describes the most relevant current problem.
-    fn trouble(&self, now: Timestamp) -> Option<String> {
+    fn current_problem(&self, now: Timestamp) -> Option<String> {
         let calls = self.calls.all().into_iter().find_map(|call| call.describe_error(now));
         // A refusal matters only while a grant is pending.
         let pending_grant = self.grant_to_begin().is_some();
@@ -136,9 +137,9 @@ impl Host {
             Some(Phase::Stuck { failure, .. }) => Some(format!("rollback failed: {}", failure.reason)),
             _ => None,
         };
-        let unused = || match (&self.ledger.change, &self.seen.standing) {
-            (Some(_), Some(standing @ TargetHealth::Unused { .. })) if self.is_unused(now) => {
-                Some(format!("the balancer says {}", describe_standing(standing)))
+        let unused = || match (&self.ledger.change, &self.latest.target_health) {
+            (Some(_), Some(target_health @ TargetHealth::Unused { .. })) if self.is_unused(now) => {
+                Some(format!("the balancer says {}", describe_target_health(target_health)))
             }
             _ => None,
         };
@@ -149,9 +150,9 @@ impl Host {
             _ => None,
         };
         let staging = || {
-            let (release, trouble) = self.staging.failed.iter().next()?;
-            let again = format_duration(trouble.retry_at.since(now));
-            Some(format!("{release} is not staged: {}; retrying in {again}", trouble.reason))
+            let (release, failure) = self.staging.failed.iter().next()?;
+            let retry_in = format_duration(failure.retry_at.since(now));
+            Some(format!("{release} is not staged: {}; retrying in {retry_in}", failure.reason))
         };
         calls
             .or_else(|| self.reports.refused().filter(|_| pending_grant).map(str::to_owned))
@@ -167,17 +168,18 @@ impl Host {
 
     /// Describes the condition that ends the current wait.
     fn waits_for(&self, now: Timestamp) -> Option<String> {
-        if self.seen.observed.is_none() {
+        if self.latest.observed.is_none() {
             return Some("the supervisor's status".to_owned());
         }
         let Some(change) = &self.ledger.change else {
             if let Some(grant) = self.grant_to_begin() {
-                let what = if self.awaits_free_side(&grant) { OTHER_DRAIN } else { "permission to start" };
-                return Some(what.to_owned());
+                let condition =
+                    if self.awaits_free_side(&grant) { OTHER_DRAIN } else { "permission to start" };
+                return Some(condition.to_owned());
             }
             return self.ledger.returning.then(|| "its return to service".to_owned());
         };
-        let what = match (&change.phase, change.phase.step()) {
+        let condition = match (&change.phase, change.phase.step()) {
             (Phase::Parked, _) => "an operator to end the maintenance",
             (Phase::Aborting { .. }, _) | (_, Some(Step::Joining)) => "the balancer to report it in service",
             (_, Some(Step::Checking)) => "its registration state from the balancer",
@@ -191,7 +193,7 @@ impl Host {
             }
             (_, Some(Step::Probing)) => "the probe to pass",
             (_, Some(Step::Soaking))
-                if !self.is_in_service() && (self.has_soaked(now) || 0 < self.wait.not_in_service) =>
+                if !self.is_in_service() && (self.has_soaked(now) || self.wait.not_in_service > 0) =>
             {
                 "the balancer to report it in service"
             }
@@ -200,28 +202,28 @@ impl Host {
             {
                 "the other port to leave the balancer"
             }
-            (_, Some(Step::Soaking)) if self.awaits_old_end(now) && self.ledger.other().is_some() => {
+            (_, Some(Step::Soaking)) if self.awaits_old_exit(now) && self.ledger.other().is_some() => {
                 "the old release to drain and exit (first blue-green update)"
             }
             (_, Some(Step::Soaking)) if self.has_soaked(now) => "the probe to pass",
             (_, Some(Step::Soaking)) => "the soak to end",
             (_, Some(Step::Idle) | None) => "a new slot",
         };
-        let what = format!("{what}{}", self.batch_suffix());
-        let is_paused = change.phase.step() == Some(Step::Soaking) && 0 < self.wait.not_in_service;
+        let condition = format!("{condition}{}", self.batch_suffix());
+        let is_paused = change.phase.step() == Some(Step::Soaking) && self.wait.not_in_service > 0;
         let left = match self.probe_error_deadline() {
             _ if is_paused || self.is_unused(now) => None,
             Some(until) => Some(until.since(now)),
             None => self.limit().map(|limit| limit.saturating_sub(self.wait.elapsed(now))),
         };
-        let frozen = self.wait.frozen.suffix();
+        let stall_suffix = self.wait.stalls.suffix();
         Some(match left.filter(|left| !left.is_zero()) {
             Some(left) => {
                 // Round up, because this is an upper bound.
                 let left = Duration::from_secs(left.as_secs() + u64::from(left.subsec_nanos() != 0));
-                format!("{what}, up to {} left{frozen}", format_duration(left))
+                format!("{condition}, up to {} left{stall_suffix}", format_duration(left))
             }
-            None => format!("{what}{frozen}"),
+            None => format!("{condition}{stall_suffix}"),
         })
     }
 }

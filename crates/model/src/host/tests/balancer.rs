@@ -14,9 +14,9 @@ pub(super) enum Registration {
 }
 
 impl World {
-    pub(super) fn standing(&self) -> TargetHealth {
+    pub(super) fn target_health(&self) -> TargetHealth {
         let delay = match &self.process {
-            Process::Running { release, .. } => self.behaviour(release).in_service,
+            Process::Running { release, .. } => self.behaviour(release).in_service_after,
             _ => None,
         };
         match self.registration {

@@ -18,8 +18,8 @@ fn change_runs_its_steps_in_order() {
         "{:?}",
         world.host.sighting(world.now)
     );
-    assert_eq!(world.acts, ["leave", "stop", "start b", "join"]);
-    assert_eq!(world.next, Some("b".parse().unwrap()), "verified during the drain");
+    assert_eq!(world.actions, ["leave", "stop", "start b", "join"]);
+    assert_eq!(world.next_release, Some("b".parse().unwrap()), "b should be verified during the drain");
     assert_eq!(
         world.report_names(),
         [
@@ -37,7 +37,7 @@ fn change_runs_its_steps_in_order() {
     world.clear_history();
     world.run(secs(120));
     assert_eq!(world.report_names(), [""; 0], "no further reports");
-    assert_eq!(world.acts, [""; 0]);
+    assert_eq!(world.actions, [""; 0]);
     assert_eq!(world.running(), Some("b"));
 }
 
@@ -47,9 +47,9 @@ fn change_adds_under_a_second_of_overhead() {
     let started_at = world.now;
     assert!(world.change(Some("a"), Some("b")).run_until(secs(60), is_settled));
     // Drain 3 s, healthy after 0.3 s, in service after 1 s, soak 5 s.
-    let floor = Duration::from_millis(9_300);
+    let minimum = Duration::from_millis(9_300);
     let took = world.now.since(started_at);
-    assert!(floor <= took && took < floor + secs(1), "took {took:?}");
+    assert!(minimum <= took && took < minimum + secs(1), "took {took:?}");
 }
 
 #[test]
@@ -61,7 +61,7 @@ fn process_is_kept_running_only_once_it_has_soaked() {
     world.run(secs(3));
     assert_eq!(world.running(), Some("b"), "the keeper has started it again");
     assert_eq!(
-        world.acts.iter().filter(|act| act.starts_with("start")).count(),
+        world.actions.iter().filter(|action| action.starts_with("start")).count(),
         1,
         "the agent started it only once"
     );
@@ -71,7 +71,7 @@ fn process_is_kept_running_only_once_it_has_soaked() {
 fn first_release_has_nothing_to_leave_or_stop() {
     let mut world = serving(WITH_BALANCER, None);
     assert!(world.change(None, Some("b")).run_until(secs(60), is_settled));
-    assert_eq!(world.acts, ["start b", "join"]);
+    assert_eq!(world.actions, ["start b", "join"]);
     assert_eq!(world.report_count("changed"), 1);
 }
 
@@ -79,7 +79,7 @@ fn first_release_has_nothing_to_leave_or_stop() {
 fn removed_service_drains_and_stops() {
     let mut world = serving(WITH_BALANCER, Some("a"));
     assert!(world.change(Some("a"), None).run_until(secs(60), is_settled));
-    assert_eq!(world.acts, ["leave", "stop"]);
+    assert_eq!(world.actions, ["leave", "stop"]);
     assert_eq!(world.host.ledger().serving, None);
     world.crash();
     world.run(secs(30));
@@ -90,7 +90,7 @@ fn removed_service_drains_and_stops() {
 fn restart_runs_the_same_steps() {
     let mut world = serving(WITH_BALANCER, Some("a"));
     assert!(world.change(Some("a"), Some("a")).run_until(secs(60), is_settled));
-    assert_eq!(world.acts, ["leave", "stop", "start a", "join"]);
+    assert_eq!(world.actions, ["leave", "stop", "start a", "join"]);
 }
 
 #[test]
@@ -98,7 +98,7 @@ fn headless_service_neither_leaves_nor_joins() {
     for setup in [PROBE_ONLY, NO_CHECKS] {
         let mut world = serving(setup, Some("a"));
         assert!(world.change(Some("a"), Some("b")).run_until(secs(60), is_settled), "{setup:?}");
-        assert_eq!(world.acts, ["stop", "start b"], "{setup:?}");
+        assert_eq!(world.actions, ["stop", "start b"], "{setup:?}");
         assert_eq!(world.report_count("changed"), 1, "{setup:?}");
     }
 }
@@ -106,9 +106,9 @@ fn headless_service_neither_leaves_nor_joins() {
 #[test]
 fn exit_during_soak_fails_without_a_probe() {
     let mut world = serving(NO_CHECKS, Some("a"));
-    world.set_behaviour("b", process::Behaviour { exits: Some((secs(4), 3)), ..process::HEALTHY });
+    world.set_behaviour("b", process::Behaviour { exits_after: Some((secs(4), 3)), ..process::HEALTHY });
     assert!(world.change(Some("a"), Some("b")).run_until(secs(60), is_settled));
-    assert_eq!(world.acts, ["stop", "start b", "start a"]);
+    assert_eq!(world.actions, ["stop", "start b", "start a"]);
     assert_eq!(world.report_count("reverted"), 1);
 }
 
@@ -119,9 +119,9 @@ fn maintenance_parks_the_host_until_it_is_admitted() {
     parked.park = true;
     world.grant(parked.clone());
     world.run(secs(60));
-    assert_eq!(world.acts, ["leave", "stop"]);
+    assert_eq!(world.actions, ["leave", "stop"]);
     assert_eq!(world.report_count("parked"), 1);
-    assert_eq!(world.next, None, "nothing is to be started soon");
+    assert_eq!(world.next_release, None, "nothing is to be started soon");
     world.crash();
     world.run(secs(60));
     assert_eq!(world.running(), None, "a restarted agent leaves it parked");
@@ -129,7 +129,7 @@ fn maintenance_parks_the_host_until_it_is_admitted() {
     parked.phase = PhaseKind::Parked;
     world.grant(parked);
     assert!(world.run_until(secs(60), is_settled));
-    assert_eq!(world.acts, ["leave", "stop", "start a", "join"]);
+    assert_eq!(world.actions, ["leave", "stop", "start a", "join"]);
     assert_eq!(world.report_count("parked > starting"), 1);
     assert_eq!(world.report_count("changed"), 1);
 }
@@ -147,7 +147,7 @@ fn admit_without_a_release_starts_nothing() {
     parked.to = None;
     world.grant(parked);
     assert!(world.run_until(secs(60), is_settled));
-    assert_eq!(world.acts, ["leave", "stop"]);
+    assert_eq!(world.actions, ["leave", "stop"]);
     assert_eq!(world.host.ledger().serving, None);
     assert_eq!(world.report_count("changed"), 1);
 }
@@ -175,7 +175,7 @@ fn stale_assignment_does_not_end_maintenance() {
     world.assignment.parked = false;
     world.assign();
     assert!(world.run_until(secs(60), is_settled));
-    assert_eq!(world.acts, ["start a", "join"]);
+    assert_eq!(world.actions, ["start a", "join"]);
 }
 
 #[test]
@@ -183,11 +183,11 @@ fn change_needs_a_timely_reply_to_start() {
     let mut world = serving(WITH_BALANCER, Some("a"));
     world.fleet_latency = secs(4);
     world.change(Some("a"), Some("b")).run(secs(11));
-    assert_eq!(world.acts, [""; 0]);
+    assert_eq!(world.actions, [""; 0]);
     assert_eq!(world.report_names(), ["granted > draining", "draining > draining", "draining > draining"]);
     world.fleet_latency = secs(1);
     assert!(world.run_until(secs(90), is_settled));
-    assert_eq!(world.acts, ["leave", "stop", "start b", "join"]);
+    assert_eq!(world.actions, ["leave", "stop", "start b", "join"]);
 }
 
 #[test]
@@ -195,11 +195,11 @@ fn refused_start_is_retried_later() {
     let mut world = serving(WITH_BALANCER, Some("a"));
     world.refuses_start = true;
     world.change(Some("a"), Some("b")).run(secs(4));
-    assert_eq!(world.acts, [""; 0]);
-    assert_eq!(world.report_names(), ["granted > draining"], "it waits before it asks again");
+    assert_eq!(world.actions, [""; 0]);
+    assert_eq!(world.report_names(), ["granted > draining"], "the host should wait before it retries");
     let sighting = world.host.sighting(world.now);
     assert_eq!(sighting.phase, PhaseKind::Granted);
-    assert!(sighting.trouble.is_some_and(|trouble| trouble.contains("refused to start change 1.5: no")));
+    assert!(sighting.problem.is_some_and(|trouble| trouble.contains("refused to start change 1.5: no")));
     world.refuses_start = false;
     assert!(world.run_until(secs(60), is_settled));
 }
@@ -209,13 +209,13 @@ fn grant_for_an_unstaged_release_is_abandoned() {
     let mut world = serving(WITH_BALANCER, Some("a"));
     world.change(Some("a"), Some("zz")).run(secs(5));
     assert_eq!(world.report_names(), ["abandoned"]);
-    assert_eq!(world.acts, [""; 0]);
+    assert_eq!(world.actions, [""; 0]);
 }
 
 #[test]
 fn ready_notification_triggers_a_probe() {
     let mut world = serving(WITH_BALANCER, Some("a"));
-    world.set_behaviour("b", Behaviour { healthy: None, ..HEALTHY });
+    world.set_behaviour("b", Behaviour { healthy_after: None, ..HEALTHY });
     assert!(world.change(Some("a"), Some("b")).run_until(secs(60), |world| world.running() == Some("b")));
     let set_ready = |world: &mut World, is_ready: bool| {
         let Process::Running { ready, .. } = &mut world.process else { panic!("not running") };
@@ -241,15 +241,19 @@ fn drain_waits_for_the_instances_that_run() {
     let exited = Process::Exited { release, fence, exit: Exit::Code(1), restarts: 0, note: None };
     world.process = exited.clone();
     world.instances = vec![alive, exited];
-    world.keep = false;
+    world.keep_running = false;
     world.notify();
     world.change(Some("a"), Some("b"));
-    let left = |world: &World| world.acts == ["leave"];
-    assert!(world.run_until(secs(60), left), "{:?}", world.acts);
-    assert!(!world.run_until(world.drain - secs(1), |world| world.acts != ["leave"]), "{:?}", world.acts);
-    assert_eq!(world.standing(), TargetHealth::Draining);
-    let next = |world: &World| world.acts.contains(&"start b".to_owned());
-    assert!(world.run_until(secs(60), next), "{:?}", world.host.sighting(world.now));
+    let has_left = |world: &World| world.actions == ["leave"];
+    assert!(world.run_until(secs(60), has_left), "{:?}", world.actions);
+    assert!(
+        !world.run_until(world.drain - secs(1), |world| world.actions != ["leave"]),
+        "{:?}",
+        world.actions
+    );
+    assert_eq!(world.target_health(), TargetHealth::Draining);
+    let has_started = |world: &World| world.actions.contains(&"start b".to_owned());
+    assert!(world.run_until(secs(60), has_started), "{:?}", world.host.sighting(world.now));
 }
 
 #[test]
@@ -258,7 +262,7 @@ fn verification_does_not_use_the_health_deadline() {
     world.verify_ms = 300_000;
     world.change(Some("a"), Some("b"));
     assert!(world.run_until(secs(600), is_settled));
-    assert_eq!(world.acts, ["leave", "stop", "start b", "join"]);
+    assert_eq!(world.actions, ["leave", "stop", "start b", "join"]);
     assert_eq!(
         (world.report_count("failed"), world.report_count("changed")),
         (0, 1),
@@ -267,7 +271,7 @@ fn verification_does_not_use_the_health_deadline() {
     );
 }
 
-/// The reading that started the soak may be stale, from before the host deregistered.
+/// The balancer's "in service" reading that starts the soak may be stale, from before the host deregistered.
 #[test]
 fn soak_counts_only_time_in_service() {
     for soak in [secs(1), secs(2), secs(20)] {
@@ -303,15 +307,15 @@ fn unobserved_soak_time_is_not_persisted() {
     assert_eq!(world.running(), Some("b"));
 }
 
-/// The soak timer is already paused by a freeze when a reading shows that the host was not in service.
+/// A host stall has already paused the soak timer when the balancer reports that the host is not in service.
 #[test]
-fn soak_keeps_its_length_after_a_freeze() {
+fn soak_keeps_its_length_after_a_stall() {
     let mut world = serving(WITH_BALANCER, Some("a"));
     let in_phase = |phase| move |world: &World| world.host.sighting(world.now).phase == phase;
     world.assignment.policy.soak = secs(20);
-    world.set_behaviour("b", Behaviour { in_service: Some(secs(10)), ..HEALTHY });
+    world.set_behaviour("b", Behaviour { in_service_after: Some(secs(10)), ..HEALTHY });
     assert!(world.change(Some("a"), Some("b")).run_until(secs(60), in_phase(PhaseKind::Joining)));
-    world.freeze(secs(20), secs(0));
+    world.stall(secs(20), secs(0));
     assert!(world.run_until(secs(60), in_phase(PhaseKind::Soaking)));
     world.run(Duration::from_millis(30));
     world.api_down_until = world.now + secs(12);
@@ -325,8 +329,9 @@ fn soak_keeps_its_length_after_a_freeze() {
 #[test]
 fn stale_reading_does_not_end_a_soak() {
     let mut world = serving(WITH_BALANCER, Some("a"));
-    let is_soaking =
-        |world: &World| world.reports.iter().any(|report| super::world::name(report) == "joining > soaking");
+    let is_soaking = |world: &World| {
+        world.reports.iter().any(|report| super::world::report_name(report) == "joining > soaking")
+    };
     world.assignment.policy.soak = secs(1);
     assert!(world.change(Some("a"), Some("b")).run_until(secs(60), is_soaking));
     // The in-service reading was stale. The balancer's health checks have not passed yet.

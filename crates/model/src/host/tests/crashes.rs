@@ -9,8 +9,8 @@ fn is_settled(world: &World) -> bool {
     world.assignment.change.is_none() && world.host.ledger().change.is_none()
 }
 
-fn count(world: &World, act: &str) -> usize {
-    world.acts.iter().filter(|done| *done == act).count()
+fn action_count(world: &World, action: &str) -> usize {
+    world.actions.iter().filter(|done| *done == action).count()
 }
 
 /// Runs a change from a to b with a crash before each effect in turn, and passes each final state to `check`.
@@ -38,8 +38,9 @@ fn good_change_survives_any_agent_crash() {
         crash_before_each_effect(setup, HEALTHY, |world, at| {
             assert_eq!(world.running(), Some("b"), "{setup:?}, crash before effect {at}");
             assert_eq!(world.host.ledger().serving, Some(release("b")), "crash before effect {at}");
-            let starts = (count(world, "start a"), count(world, "start b"), count(world, "stop"));
-            assert_eq!(starts, (0, 1, 1), "crash before effect {at}: {:?}", world.acts);
+            let starts =
+                (action_count(world, "start a"), action_count(world, "start b"), action_count(world, "stop"));
+            assert_eq!(starts, (0, 1, 1), "crash before effect {at}: {:?}", world.actions);
             assert_eq!(
                 world.report_count("failed") + world.report_count("stuck"),
                 0,
@@ -53,17 +54,17 @@ fn good_change_survives_any_agent_crash() {
 #[test]
 fn bad_change_reverts_despite_any_agent_crash() {
     let bad = [
-        Behaviour { in_service: None, ..HEALTHY },
-        Behaviour { healthy: None, ..HEALTHY },
-        Behaviour { exits: Some((Duration::from_millis(100), 7)), ..HEALTHY },
-        Behaviour { exits: Some((secs(4), 7)), ..HEALTHY },
+        Behaviour { in_service_after: None, ..HEALTHY },
+        Behaviour { healthy_after: None, ..HEALTHY },
+        Behaviour { exits_after: Some((Duration::from_millis(100), 7)), ..HEALTHY },
+        Behaviour { exits_after: Some((secs(4), 7)), ..HEALTHY },
     ];
     for behaviour in bad {
         crash_before_each_effect(WITH_BALANCER, behaviour, |world, at| {
             assert_eq!(world.running(), Some("a"), "crash before effect {at}");
             assert_eq!(world.host.ledger().serving, Some(release("a")), "crash before effect {at}");
-            let starts = (count(world, "start a"), count(world, "start b"));
-            assert_eq!(starts, (1, 1), "crash before effect {at}: {:?}", world.acts);
+            let starts = (action_count(world, "start a"), action_count(world, "start b"));
+            assert_eq!(starts, (1, 1), "crash before effect {at}: {:?}", world.actions);
             assert_eq!(world.report_count("stuck"), 0, "crash before effect {at}");
             assert!(world.report_count("failed") >= 1, "crash before effect {at}");
             assert!(world.report_count("reverted") >= 1, "crash before effect {at}");
@@ -85,24 +86,24 @@ fn migration_starts_once_despite_any_agent_crash() {
     };
     for at in 0..run(None).effects {
         let world = run(Some(at));
-        assert_eq!(count(&world, "migrate b"), 1, "crash before effect {at}");
+        assert_eq!(action_count(&world, "migrate b"), 1, "crash before effect {at}");
     }
 }
 
 #[test]
 fn reboot_resumes_the_change() {
-    for act in ["leave", "stop", "start b", "join"] {
+    for action in ["leave", "stop", "start b", "join"] {
         let mut world = serving(WITH_BALANCER, Some("a"));
         world.change(Some("a"), Some("b"));
         assert!(
-            world.run_until(secs(60), |world| world.acts.last().is_some_and(|last| last == act)),
-            "{act}"
+            world.run_until(secs(60), |world| world.actions.last().is_some_and(|last| last == action)),
+            "{action}"
         );
         world.run(Duration::from_millis(50));
         world.reboot();
-        assert!(world.run_until(secs(120), is_settled), "{act}: {:?}", world.host.sighting(world.now));
-        assert_eq!(world.running(), Some("b"), "{act}: {:?}", world.acts);
-        assert_eq!(world.report_count("failed"), 0, "{act}: a reboot is not a failure");
+        assert!(world.run_until(secs(120), is_settled), "{action}: {:?}", world.host.sighting(world.now));
+        assert_eq!(world.running(), Some("b"), "{action}: {:?}", world.actions);
+        assert_eq!(world.report_count("failed"), 0, "{action}: a reboot is not a failure");
     }
 }
 
@@ -110,22 +111,22 @@ fn reboot_resumes_the_change() {
 fn first_release_reverts_from_its_second_drain() {
     let mut world = serving(WITH_BALANCER, None);
     world.change(None, Some("b"));
-    assert!(world.run_until(secs(60), |world| count(world, "join") == 1));
+    assert!(world.run_until(secs(60), |world| action_count(world, "join") == 1));
     world.run(Duration::from_millis(50));
     world.reboot();
     let mut change_grant = world.assignment.change.clone().unwrap();
     change_grant.revert = true;
     world.grant(change_grant);
-    assert!(world.run_until(secs(120), is_settled), "{:?}", world.acts);
+    assert!(world.run_until(secs(120), is_settled), "{:?}", world.actions);
     assert_eq!((world.report_count("abandoned"), world.report_count("reverted")), (0, 1));
-    assert_eq!(count(&world, "start b"), 1);
+    assert_eq!(action_count(&world, "start b"), 1);
 }
 
 #[test]
 fn first_release_fails_if_second_drain_times_out() {
     let mut world = serving(WITH_BALANCER, None);
     world.change(None, Some("b"));
-    assert!(world.run_until(secs(60), |world| count(world, "join") == 1));
+    assert!(world.run_until(secs(60), |world| action_count(world, "join") == 1));
     world.run(Duration::from_millis(50));
     world.api_down_until = world.now + secs(3_600);
     world.reboot();
@@ -134,7 +135,7 @@ fn first_release_fails_if_second_drain_times_out() {
         "{:?}",
         world.report_names()
     );
-    assert_eq!((world.report_count("abandoned"), count(&world, "join")), (0, 1));
+    assert_eq!((world.report_count("abandoned"), action_count(&world, "join")), (0, 1));
 }
 
 #[test]
@@ -142,7 +143,7 @@ fn reboot_during_abort_restores_the_old_release() {
     let mut world = serving(WITH_BALANCER, Some("a"));
     world.drain = secs(3_600);
     world.change(Some("a"), Some("b"));
-    assert!(world.run_until(secs(600), |world| world.acts.last().is_some_and(|last| last == "join")));
+    assert!(world.run_until(secs(600), |world| world.actions.last().is_some_and(|last| last == "join")));
     world.reboot();
     assert!(world.run_until(secs(120), is_settled), "{:?}", world.host.sighting(world.now));
     assert_eq!(world.running(), Some("a"));
@@ -152,9 +153,11 @@ fn reboot_during_abort_restores_the_old_release() {
 #[test]
 fn deadline_survives_agent_restarts() {
     let mut world = serving(WITH_BALANCER, Some("a"));
-    world.set_behaviour("b", Behaviour { healthy: None, ..HEALTHY });
+    world.set_behaviour("b", Behaviour { healthy_after: None, ..HEALTHY });
     world.change(Some("a"), Some("b"));
-    assert!(world.run_until(secs(30), |world| world.acts.last().is_some_and(|act| act == "start b")));
+    assert!(
+        world.run_until(secs(30), |world| world.actions.last().is_some_and(|action| action == "start b"))
+    );
     let started = world.now;
     for _ in 0..6 {
         world.run(secs(9));
@@ -167,7 +170,7 @@ fn deadline_survives_agent_restarts() {
 
 #[test]
 fn change_ends_despite_repeated_agent_crashes() {
-    for (behaviour, running) in [(HEALTHY, "b"), (Behaviour { in_service: None, ..HEALTHY }, "a")] {
+    for (behaviour, running) in [(HEALTHY, "b"), (Behaviour { in_service_after: None, ..HEALTHY }, "a")] {
         for every in 12..60 {
             let mut world = serving(WITH_BALANCER, Some("a"));
             world.set_behaviour("b", behaviour);
@@ -176,7 +179,12 @@ fn change_ends_despite_repeated_agent_crashes() {
             let ended = world.change(Some("a"), Some("b")).run_until(secs(1_800), is_settled);
             assert!(ended, "crash every {every} effects: {:?}", world.host.sighting(world.now));
             assert_eq!(world.running(), Some(running), "crash every {every} effects");
-            assert_eq!(count(&world, "start b"), 1, "crash every {every} effects: {:?}", world.acts);
+            assert_eq!(
+                action_count(&world, "start b"),
+                1,
+                "crash every {every} effects: {:?}",
+                world.actions
+            );
         }
     }
 }
@@ -205,8 +213,8 @@ fn first_release_and_removal_survive_any_agent_crash() {
 fn stuck_host_recovers_despite_any_agent_crash() {
     let run = |crash_at: Option<usize>| {
         let mut world = serving(WITH_BALANCER, Some("a"));
-        world.set_behaviour("b", Behaviour { exits: Some((Duration::from_millis(100), 7)), ..HEALTHY });
-        world.set_behaviour("a", Behaviour { healthy: None, ..HEALTHY });
+        world.set_behaviour("b", Behaviour { exits_after: Some((Duration::from_millis(100), 7)), ..HEALTHY });
+        world.set_behaviour("a", Behaviour { healthy_after: None, ..HEALTHY });
         world.crash_at = crash_at;
         world.change(Some("a"), Some("b")).run(secs(200));
         assert!(
@@ -234,17 +242,17 @@ fn restarted_agent_does_not_repeat_a_start() {
     assert!(world.run_until(secs(60), |world| world.running() == Some("b")));
     world.crash();
     assert!(world.run_until(secs(20), is_settled), "{:?}", world.host.sighting(world.now));
-    assert_eq!(world.acts, ["leave", "stop", "start b", "join"]);
+    assert_eq!(world.actions, ["leave", "stop", "start b", "join"]);
 
     // The process exits while the agent is down.
     let mut world = serving(WITH_BALANCER, Some("a"));
-    world.set_behaviour("b", Behaviour { exits: Some((Duration::from_millis(100), 7)), ..HEALTHY });
+    world.set_behaviour("b", Behaviour { exits_after: Some((Duration::from_millis(100), 7)), ..HEALTHY });
     world.verify_ms = 2_000;
     world.change(Some("a"), Some("b"));
     assert!(world.run_until(secs(60), |world| world.running() == Some("b")));
     world.run(Duration::from_millis(500));
     world.crash();
     assert!(world.run_until(secs(60), is_settled));
-    assert_eq!(count(&world, "start b"), 1, "{:?}", world.acts);
+    assert_eq!(action_count(&world, "start b"), 1, "{:?}", world.actions);
     assert_eq!((world.report_count("failed"), world.running()), (1, Some("a")));
 }

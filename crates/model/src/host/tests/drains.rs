@@ -15,20 +15,20 @@ fn reported_drain_time_extends_the_deadline() {
     world.drain = long;
     world.reported_drain = Some(long);
     assert!(world.change(Some("a"), Some("b")).run_until(secs(900), is_settled));
-    assert_eq!(world.acts, ["leave", "stop", "start b", "join"]);
+    assert_eq!(world.actions, ["leave", "stop", "start b", "join"]);
 
-    // The drain outlasts the reported time, which is first longer and then shorter than the policy's deadline.
+    // The drain outlasts the reported time. Test one reported time above the policy's deadline, and one below.
     for (reported, limit) in [(long, long + secs(30)), (secs(5), deadline)] {
         let mut world = serving(WITH_BALANCER, Some("a"));
         world.drain = secs(36_000);
         world.reported_drain = Some(reported);
         let started_at = world.now;
-        let over = |world: &World| world.report_count("draining > aborting") == 1;
-        assert!(world.change(Some("a"), Some("b")).run_until(secs(900), over));
+        let is_aborting = |world: &World| world.report_count("draining > aborting") == 1;
+        assert!(world.change(Some("a"), Some("b")).run_until(secs(900), is_aborting));
         let took = world.now.since(started_at);
         assert!(limit <= took && took < limit + secs(5), "it drained for {took:?} instead of {limit:?}");
         assert!(world.run_until(secs(600), is_settled));
-        assert_eq!(world.acts, ["leave", "join"]);
+        assert_eq!(world.actions, ["leave", "join"]);
     }
 }
 
@@ -40,7 +40,7 @@ fn abandoned_drain_rejoins_without_a_known_release() {
     change_grant.fallback = false;
     world.drain = secs(36_000);
     world.grant(change_grant);
-    assert!(world.run_until(secs(1800), |world| world.acts == ["leave", "join"]), "{:?}", world.acts);
+    assert!(world.run_until(secs(1800), |world| world.actions == ["leave", "join"]), "{:?}", world.actions);
     assert_eq!(world.running(), Some("a"));
 }
 
@@ -64,12 +64,12 @@ fn drain_deadline_is_persisted_and_extended_once() {
     world.reported_drain = Some(secs(300));
     let started_at = world.now;
     world.change(Some("a"), Some("b"));
-    let over = |world: &World| world.report_count("draining > aborting") == 1;
-    while world.now.since(started_at) < deadline + secs(60) && !over(&world) {
+    let is_aborting = |world: &World| world.report_count("draining > aborting") == 1;
+    while world.now.since(started_at) < deadline + secs(60) && !is_aborting(&world) {
         world.registration = Registration::Joined(Timestamp(0));
         world.run(secs(1));
     }
-    assert!(over(&world), "{:?} {:?}", world.report_names(), world.acts);
+    assert!(is_aborting(&world), "{:?} {:?}", world.report_names(), world.actions);
 }
 
 #[test]
@@ -80,8 +80,8 @@ fn drain_end_is_detected_with_few_polls() {
         world.drain = drain;
         world.reported_drain = Some(drain);
         let started_at = world.now;
-        let stops = |world: &World| world.acts == ["leave", "stop"];
-        assert!(world.change(Some("a"), Some("b")).run_until(secs(900), stops));
+        let has_stopped = |world: &World| world.actions == ["leave", "stop"];
+        assert!(world.change(Some("a"), Some("b")).run_until(secs(900), has_stopped));
         let late = world.now.since(started_at).saturating_sub(drain);
         assert!(late < Duration::from_millis(250), "{drain:?}: seen {late:?} late");
         assert!(world.health_queries <= max_polls, "{drain:?}: {} polls", world.health_queries);
@@ -91,8 +91,8 @@ fn drain_end_is_detected_with_few_polls() {
     world.drain = secs(1);
     world.reported_drain = Some(secs(300));
     let started_at = world.now;
-    let stops = |world: &World| world.acts == ["leave", "stop"];
-    assert!(world.change(Some("a"), Some("b")).run_until(secs(900), stops));
+    let has_stopped = |world: &World| world.actions == ["leave", "stop"];
+    assert!(world.change(Some("a"), Some("b")).run_until(secs(900), has_stopped));
     let late = world.now.since(started_at).saturating_sub(world.drain);
     assert!(late < Duration::from_millis(400), "seen {late:?} late");
 }
@@ -106,6 +106,6 @@ fn abort_ends_only_when_the_host_is_registered_again() {
         world.change(Some("a"), Some("b")).run(secs(5));
         world.api_down_until = world.now + Policy::default().deadlines.drain + secs(600 + outage);
         assert!(world.run_until(secs(3600), is_settled));
-        assert_eq!(world.acts, ["leave", "join"], "{outage}");
+        assert_eq!(world.actions, ["leave", "join"], "{outage}");
     }
 }

@@ -25,26 +25,27 @@ impl World {
                 let result = self.query_supervisor();
                 self.send_after(5, Event::Observed { ticket, result });
             }
-            Effect::QueryStanding { ticket, age } => {
-                let (old, result) = match &self.cached_health {
-                    Some((at, standing)) if self.now.since(*at) < age => {
-                        (self.now.since(*at), Ok(standing.clone()))
+            Effect::QueryTargetHealth { ticket, age } => {
+                let (cache_age, result) = match &self.cached_health {
+                    Some((at, target_health)) if self.now.since(*at) < age => {
+                        (self.now.since(*at), Ok(target_health.clone()))
                     }
                     _ => {
                         self.health_queries += 1;
-                        (Duration::ZERO, self.check_balancer_api().map(|()| self.standing()))
+                        (Duration::ZERO, self.check_balancer_api().map(|()| self.target_health()))
                     }
                 };
-                self.send_after(20, Event::StandingRead { ticket, age: old, result });
+                self.send_after(20, Event::TargetHealthRead { ticket, age: cache_age, result });
             }
             Effect::QueryStaged { ticket } => {
                 let text = "list the store: no such file".to_owned();
-                let gone = ObservedFault { kind: FaultKind::Transient, text };
-                let result = if self.store_is_down { Err(gone) } else { Ok(self.staged.clone()) };
+                let fault = ObservedFault { kind: FaultKind::Transient, text };
+                let result = if self.store_is_down { Err(fault) } else { Ok(self.staged.clone()) };
                 self.send_after(5, Event::StagedRead { ticket, result });
             }
             Effect::Stage { ticket, release, preflight } => {
-                let usable = if preflight && self.setup.headful { self.check_balancer_api() } else { Ok(()) };
+                let usable =
+                    if preflight && self.setup.has_balancer { self.check_balancer_api() } else { Ok(()) };
                 let result = usable.and_then(|()| self.stage(release));
                 self.send_after(400, Event::StageEnded { ticket, result });
             }
@@ -54,11 +55,11 @@ impl World {
                 self.send_after(5, Event::Collected { ticket, result: Ok(removed) });
             }
             Effect::PrestartCheck { ticket, .. } => {
-                let outlook = self.outlook.clone();
-                self.send_after(self.prestart_check_ms, Event::PrestartChecked { ticket, outlook });
+                let obstacles = self.obstacles.clone();
+                self.send_after(self.prestart_check_ms, Event::PrestartChecked { ticket, obstacles });
             }
             Effect::Leave { ticket, next } => {
-                self.next = next;
+                self.next_release = next;
                 let result = self.leave().map(|()| self.reported_drain);
                 self.send_after(20, Event::Left { ticket, result });
             }
@@ -90,11 +91,11 @@ impl World {
                 let result = self.start(fence, release.id);
                 self.send_after(self.verify_ms, Event::Started { ticket, result });
             }
-            Effect::KeepRunning { ticket, fence, keep } => {
+            Effect::KeepRunning { ticket, fence, auto_restart: keep } => {
                 let result = self.check_fence(fence);
-                self.keep = keep;
-                self.restart_if_kept();
-                self.send_after(5, Event::Kept { ticket, result });
+                self.keep_running = keep;
+                self.schedule_auto_restart();
+                self.send_after(5, Event::KeepRunningSet { ticket, result });
             }
             Effect::Probe { ticket } => {
                 let result = self.probe();
@@ -105,7 +106,7 @@ impl World {
                 self.send_after(10, Event::MigrateCalled { ticket, result });
             }
             Effect::StopMigration { ticket, .. } => {
-                self.acts.push("stop migration".into());
+                self.actions.push("stop migration".into());
                 let result = self.take_injected_error("stop migration").map(|()| {
                     self.end_migration(Exit::Signal(15));
                     self.observed()
@@ -113,6 +114,7 @@ impl World {
                 self.send_after(10, Event::MigrationStopped { ticket, result });
             }
             Effect::ReadTail { ticket, fence, .. } => {
+                // Stands in for the end of the process's log.
                 let result = Ok(format!("the last words under {fence}"));
                 self.send_after(3, Event::TailRead { ticket, result });
             }
@@ -122,7 +124,7 @@ impl World {
     }
 
     fn stage(&mut self, release: Release) -> Result<(), ObservedFault> {
-        self.acts.push(format!("stage {}", release.id));
+        self.actions.push(format!("stage {}", release.id));
         if self.stage_faults > 0 {
             self.stage_faults -= 1;
             let text = format!("fetch: no route {}", self.stage_faults / 2);
@@ -137,7 +139,7 @@ impl World {
         if let Some(kind) = self.leave_fault {
             return Err(ObservedFault { kind, text: "deregister: access denied".into() });
         }
-        self.acts.push("leave".into());
+        self.actions.push("leave".into());
         if let Registration::Joined(_) = self.registration {
             self.registration = Registration::Left(self.now);
         }
@@ -147,29 +149,29 @@ impl World {
     fn join(&mut self) -> Result<(), ObservedFault> {
         assert!(self.is_healthy() || self.setup.probe, "promise P4 (order): joined without a process");
         self.check_balancer_api()?;
-        self.acts.push("join".into());
+        self.actions.push("join".into());
         if !matches!(self.registration, Registration::Joined(_)) {
-            let old = self.host.sighting(self.now).phase == PhaseKind::Aborting;
+            let is_aborting = self.host.sighting(self.now).phase == PhaseKind::Aborting;
             // An abort rejoins with a process that was never stopped, so it needs no probe.
-            assert!(old || self.is_healthy(), "promise P4 (order): joined before the probe passed");
+            assert!(is_aborting || self.is_healthy(), "promise P4 (order): joined before the probe passed");
             self.registration = Registration::Joined(self.now);
         }
         Ok(())
     }
 
     fn check_fence(&mut self, offered: Fence) -> Result<(), Denied> {
-        match self.newest {
+        match self.newest_fence {
             Some(newest) if offered < newest => Err(Denied::Stale { newest }),
             _ => {
-                self.newest = Some(offered);
+                self.newest_fence = Some(offered);
                 Ok(())
             }
         }
     }
 
     /// Consumes and returns the injected error for an operation, if there is one.
-    fn take_injected_error(&mut self, what: &str) -> Result<(), Denied> {
-        match self.injected_errors.iter().position(|(denied, _)| *denied == what) {
+    fn take_injected_error(&mut self, operation: &str) -> Result<(), Denied> {
+        match self.injected_errors.iter().position(|(name, _)| *name == operation) {
             Some(at) => Err(self.injected_errors.remove(at).1),
             None => Ok(()),
         }
@@ -179,16 +181,16 @@ impl World {
         self.take_injected_error("stop")?;
         self.check_fence(fence)?;
         if let Process::Running { .. } = self.process {
-            let gone = matches!(self.standing(), TargetHealth::Absent);
+            let is_deregistered = matches!(self.target_health(), TargetHealth::Absent);
             assert!(
-                gone || !self.setup.headful,
+                is_deregistered || !self.setup.has_balancer,
                 "promise P4 (order): stopped while the balancer says {:?}",
-                self.standing()
+                self.target_health()
             );
-            self.acts.push("stop".into());
+            self.actions.push("stop".into());
         }
         self.process = Process::Stopped;
-        self.keep = false;
+        self.keep_running = false;
         self.notify();
         Ok(self.observed())
     }
@@ -196,8 +198,8 @@ impl World {
     fn start(&mut self, fence: Fence, id: ReleaseId) -> Result<Observation, Denied> {
         self.take_injected_error("start")?;
         self.check_fence(fence)?;
-        if let Process::Running { release, fence: under, .. } = &self.process {
-            if (release, *under) == (&id, fence) {
+        if let Process::Running { release, fence: process_fence, .. } = &self.process {
+            if (release, *process_fence) == (&id, fence) {
                 return Ok(self.observed());
             }
             return Err(Denied::Occupied { text: format!("{release} runs") });
@@ -206,8 +208,8 @@ impl World {
             let text = format!("verify {id}: it is not there");
             return Err(Denied::Fault(ObservedFault { kind: FaultKind::Permanent, text }));
         }
-        self.acts.push(format!("start {id}"));
-        self.keep = false;
+        self.actions.push(format!("start {id}"));
+        self.keep_running = false;
         self.run_process(id, fence, 0);
         self.notify();
         Ok(self.observed())
@@ -215,44 +217,48 @@ impl World {
 
     fn start_migration(&mut self, fence: Fence, id: ReleaseId) -> Result<(), Denied> {
         self.take_injected_error("migrate")?;
-        if self.migrations_forgotten > 0 {
-            self.migrations_forgotten -= 1;
+        if self.ignored_migrations > 0 {
+            self.ignored_migrations -= 1;
             return Ok(());
         }
-        let again = self.migration.as_ref().is_some_and(|(release, seen)| {
+        let is_repeat = self.migration.as_ref().is_some_and(|(release, run)| {
             *release == id
-                && matches!(seen, MigrationRun::Running { fence: under, .. } | MigrationRun::Ended { fence: under, .. } if *under == fence)
+                && matches!(run, MigrationRun::Running { fence: process_fence, .. } | MigrationRun::Ended { fence: process_fence, .. } if *process_fence == fence)
         });
-        if again {
+        if is_repeat {
             return Ok(());
         }
-        self.acts.push(format!("migrate {id}"));
+        self.actions.push(format!("migrate {id}"));
         self.migration = Some((id, MigrationRun::Running { fence, pid: 9 }));
         self.notify();
         Ok(())
     }
 
-    pub(super) fn end_migration(&mut self, how: Exit) {
+    pub(super) fn end_migration(&mut self, exit: Exit) {
         if let Some((id, MigrationRun::Running { fence, .. })) = self.migration.clone() {
-            self.migration = Some((id, MigrationRun::Ended { fence, exit: how }));
+            self.migration = Some((id, MigrationRun::Ended { fence, exit }));
             self.notify();
         }
     }
 
     fn propose(&mut self, id: ReportId, report: Report) {
-        let asks = matches!(&report, Report::Moved { to: PhaseKind::Draining, .. });
+        let is_start_request = matches!(&report, Report::PhaseChanged { to: PhaseKind::Draining, .. });
         if self.partitioned {
             return;
         }
         if self.fleet.is_some() {
             return self.propose_to_real_fleet(id, report);
         }
-        let answer = if asks && self.refuses_start { Answer::Refused("no".into()) } else { Answer::Accepted };
+        let answer = if is_start_request && self.refuses_start {
+            Answer::Refused("no".into())
+        } else {
+            Answer::Accepted
+        };
         if answer == Answer::Accepted {
             self.apply_report(&report);
         }
         self.reports.push(report);
-        self.proposed.push(id.0);
+        self.report_ids.push(id.0);
         let took = self.fleet_latency;
         let ms = u64::try_from(took.as_millis()).unwrap();
         self.send_after(ms, Event::ReportAnswered { id, answer, took });
@@ -261,27 +267,29 @@ impl World {
     /// Applies a report to the stub fleet's assignment.
     fn apply_report(&mut self, report: &Report) {
         let granted = self.assignment.change.clone();
-        let now = &mut self.assignment;
+        let assignment = &mut self.assignment;
         match report {
-            Report::Staged { release } => drop(now.staged.insert(release.clone())),
-            Report::Runs { release } => now.current.clone_from(release),
-            Report::Availability { availability, .. } => now.availability = *availability,
+            Report::Staged { release } => drop(assignment.staged.insert(release.clone())),
+            Report::CurrentRelease { release } => assignment.current.clone_from(release),
+            Report::Availability { availability, .. } => assignment.availability = *availability,
             Report::Changed { .. } => {
-                now.current = granted.and_then(|granted| granted.to);
-                now.availability = if now.current.is_some() { Availability::In } else { Availability::Out };
-                now.change = None;
+                assignment.current = granted.and_then(|granted| granted.to);
+                assignment.availability =
+                    if assignment.current.is_some() { Availability::In } else { Availability::Out };
+                assignment.change = None;
             }
             Report::Reverted { .. } | Report::Abandoned { .. } => {
-                now.current = granted.and_then(|granted| granted.from);
-                now.availability = if now.current.is_some() { Availability::In } else { Availability::Out };
-                now.change = None;
+                assignment.current = granted.and_then(|granted| granted.from);
+                assignment.availability =
+                    if assignment.current.is_some() { Availability::In } else { Availability::Out };
+                assignment.change = None;
             }
-            Report::MigrationEnded { .. } => now.migrate = None,
-            Report::Moved { to, .. } => {
-                if let Some(change) = &mut now.change {
+            Report::MigrationEnded { .. } => assignment.migrate = None,
+            Report::PhaseChanged { to, .. } => {
+                if let Some(change) = &mut assignment.change {
                     change.phase = *to;
                 }
-                now.availability = Availability::Out;
+                assignment.availability = Availability::Out;
             }
             _ => return,
         }

@@ -17,47 +17,47 @@ fn probe(world: &World) -> Probe {
 #[test]
 fn health_reports_each_signal_separately() {
     let mut world = serving(WITH_BALANCER, Some("a"));
-    let seen = health(&world);
-    assert_eq!(seen.instances, [Instance { pid: Some(world.pid), restarts: 0, ended: None }]);
-    assert_eq!((seen.ready, seen.instances_wanted), (None, None), "readiness is not configured");
-    assert_eq!(seen.standing.as_deref(), Some("in service"));
-    assert!(probe(&world).passed && probe(&world).ago <= secs(2), "{seen:?}");
+    let reported = health(&world);
+    assert_eq!(reported.instances, [Instance { pid: Some(world.pid), restarts: 0, ended: None }]);
+    assert_eq!((reported.ready, reported.instances_wanted), (None, None), "readiness is not configured");
+    assert_eq!(reported.target_health.as_deref(), Some("in service"));
+    assert!(probe(&world).passed && probe(&world).ago <= secs(2), "{reported:?}");
 
     // The new release is up immediately, healthy after 5 s, and in service 4 s later.
-    let slow = Behaviour { healthy: Some(secs(5)), in_service: Some(secs(4)), ..HEALTHY };
+    let slow = Behaviour { healthy_after: Some(secs(5)), in_service_after: Some(secs(4)), ..HEALTHY };
     world.set_behaviour("b", slow);
     world.change(Some("a"), Some("b"));
     let started = |world: &World| world.running() == Some("b");
     assert!(world.run_until(secs(60), started));
-    let tried = |world: &World| health(world).probe.is_some();
-    assert!(world.run_until(secs(1), tried), "the new process was not probed");
-    let seen = health(&world);
-    assert_eq!((seen.up(), probe(&world).passed), (1, false), "{seen:?}");
+    let was_probed = |world: &World| health(world).probe.is_some();
+    assert!(world.run_until(secs(1), was_probed), "the new process was not probed");
+    let reported = health(&world);
+    assert_eq!((reported.up(), probe(&world).passed), (1, false), "{reported:?}");
     assert_eq!(probe(&world).reason, "connection refused");
     assert!(world.run_until(secs(6), |world| probe(world).passed));
     assert_eq!(probe(&world).reason, "");
-    assert!(world.run_until(secs(2), |world| health(world).standing.as_deref() == Some("initial")));
-    assert!(world.run_until(secs(10), |world| health(world).standing.as_deref() == Some("in service")));
+    assert!(world.run_until(secs(2), |world| health(world).target_health.as_deref() == Some("initial")));
+    assert!(world.run_until(secs(10), |world| health(world).target_health.as_deref() == Some("in service")));
 }
 
 #[test]
 fn unhealthy_service_reports_out_then_recovers() {
     let mut world = serving(WITH_BALANCER, Some("a"));
     let before = world.process.clone();
-    world.set_behaviour("a", Behaviour { healthy: None, ..HEALTHY });
-    let out = |world: &World| world.host.sighting(world.now).availability == Availability::Out;
+    world.set_behaviour("a", Behaviour { healthy_after: None, ..HEALTHY });
+    let is_out = |world: &World| world.host.sighting(world.now).availability == Availability::Out;
     assert!(
-        world.run_until(secs(10), out),
+        world.run_until(secs(10), is_out),
         "the outage was not detected: {:?}",
         world.host.sighting(world.now)
     );
     assert_eq!(world.process, before, "the process is not restarted");
     assert_eq!((health(&world).up(), probe(&world).passed), (1, false));
     assert_eq!(world.report_names(), ["out"]);
-    let trouble = world.host.sighting(world.now).trouble.unwrap_or_default();
-    assert!(trouble.contains("connection refused"), "{trouble}");
+    let status_error = world.host.sighting(world.now).problem.unwrap_or_default();
+    assert!(status_error.contains("connection refused"), "{status_error}");
     world.set_behaviour("a", HEALTHY);
-    assert!(world.run_until(secs(30), |world| !out(world)));
+    assert!(world.run_until(secs(30), |world| !is_out(world)));
     assert_eq!(world.report_names(), ["out", "in"]);
 }
 
@@ -67,11 +67,11 @@ fn exited_process_reports_its_exit_status() {
     world.exit_now();
     let ended = |world: &World| health(world).up() == 0;
     assert!(world.run_until(secs(1), ended));
-    let seen = health(&world);
-    assert_eq!(seen.instances[0].ended.as_deref(), Some("exited with code 1"));
-    assert_eq!(seen.probe, None, "the last probe was of another process");
-    let again = Instance { pid: Some(world.pid + 1), restarts: 1, ended: None };
-    assert!(world.run_until(secs(5), |world| health(world).instances == [again.clone()]));
+    let reported = health(&world);
+    assert_eq!(reported.instances[0].ended.as_deref(), Some("exited with code 1"));
+    assert_eq!(reported.probe, None, "the last probe was of another process");
+    let restarted = Instance { pid: Some(world.pid + 1), restarts: 1, ended: None };
+    assert!(world.run_until(secs(5), |world| health(world).instances == [restarted.clone()]));
 }
 
 #[test]
@@ -91,8 +91,8 @@ fn health_includes_readiness_and_all_instances() {
     }
     world.notify();
     world.run(secs(1));
-    let seen = health(&world);
-    assert_eq!((seen.ready, seen.status.as_deref()), (Some(false), Some("warming up")));
-    assert_eq!((seen.up(), seen.instances.len(), seen.instances_wanted), (2, 2, Some(3)));
-    assert_eq!(seen.instances[1].pid, Some(77));
+    let reported = health(&world);
+    assert_eq!((reported.ready, reported.status.as_deref()), (Some(false), Some("warming up")));
+    assert_eq!((reported.up(), reported.instances.len(), reported.instances_wanted), (2, 2, Some(3)));
+    assert_eq!(reported.instances[1].pid, Some(77));
 }

@@ -6,7 +6,7 @@ use crate::{
     host::{Exit, MigrationProgress, MigrationRun},
 };
 
-fn end(world: &World) -> Option<&MigrationEnd> {
+fn migration_end(world: &World) -> Option<&MigrationEnd> {
     world.reports.iter().find_map(|report| match report {
         Report::MigrationEnded { end, .. } => Some(end),
         _ => None,
@@ -24,21 +24,22 @@ fn start_and_end_are_reported() {
         world.migrate("b", 5);
         world.run(secs(5));
         assert_eq!(
-            (world.acts.clone(), world.report_names()),
+            (world.actions.clone(), world.report_names()),
             (vec!["migrate b".into()], vec!["migration started".into()])
         );
-        assert_eq!(world.host.sighting(world.now).trouble, None);
+        assert_eq!(world.host.sighting(world.now).problem, None);
         world.end_migration(exit);
         world.run(secs(5));
-        let wanted = match reason {
+        let expected = match reason {
             None => MigrationEnd::Succeeded,
             Some(reason) => MigrationEnd::Failed { reason: reason.to_owned() },
         };
-        assert_eq!(end(&world), Some(&wanted));
+        assert_eq!(migration_end(&world), Some(&expected));
         let tail = world.reports.iter().find_map(|report| match report {
             Report::MigrationEnded { tail, .. } => Some(tail.to_string()),
             _ => None,
         });
+        // This text is the fake supervisor's log tail for fence 1.5.
         assert_eq!(tail.as_deref(), Some("the last words under 1.5"));
     }
 }
@@ -50,11 +51,11 @@ fn migration_is_stopped_at_its_deadline() {
     world.run(secs(300));
     world.crash();
     world.run(secs(299));
-    assert_eq!(world.acts, ["migrate b"]);
+    assert_eq!(world.actions, ["migrate b"]);
     world.run(secs(15));
-    assert_eq!(world.acts, ["migrate b", "stop migration"]);
+    assert_eq!(world.actions, ["migrate b", "stop migration"]);
     assert_eq!(
-        end(&world),
+        migration_end(&world),
         Some(&MigrationEnd::Unknown {
             reason: "deadline of 10m passed; it was stopped, but may still commit".into()
         })
@@ -69,8 +70,8 @@ fn unknown_exit_is_reported_and_not_retried() {
     world.end_migration(Exit::Unknown);
     world.reboot();
     world.run(secs(30));
-    assert!(matches!(end(&world), Some(MigrationEnd::Unknown { .. })), "{:?}", world.reports);
-    assert_eq!(world.acts.iter().filter(|act| *act == "migrate b").count(), 1);
+    assert!(matches!(migration_end(&world), Some(MigrationEnd::Unknown { .. })), "{:?}", world.reports);
+    assert_eq!(world.actions.iter().filter(|action| *action == "migrate b").count(), 1);
 }
 
 #[test]
@@ -82,17 +83,22 @@ fn started_grant_without_a_record_is_unknown() {
     }
     world.assign();
     world.run(secs(5));
-    // The first assignment may have started the migration above. Here it counts as started, but has no record.
-    let mut lost = serving(WITH_BALANCER, Some("a"));
-    lost.assignment.migrate = world.assignment.migrate.clone();
-    lost.migrate("b", 5);
-    if let Some(grant) = &mut lost.assignment.migrate {
+    // `world` may really have started the migration, so use a fresh host. Its grant says that the migration has
+    // started, but the host has no record of it.
+    let mut fresh_world = serving(WITH_BALANCER, Some("a"));
+    fresh_world.assignment.migrate = world.assignment.migrate.clone();
+    fresh_world.migrate("b", 5);
+    if let Some(grant) = &mut fresh_world.assignment.migrate {
         grant.started = true;
     }
-    lost.crash();
-    lost.run(secs(30));
-    assert!(matches!(end(&lost), Some(MigrationEnd::Unknown { .. })), "{:?}", lost.reports);
-    assert_eq!(lost.acts, [""; 0]);
+    fresh_world.crash();
+    fresh_world.run(secs(30));
+    assert!(
+        matches!(migration_end(&fresh_world), Some(MigrationEnd::Unknown { .. })),
+        "{:?}",
+        fresh_world.reports
+    );
+    assert_eq!(fresh_world.actions, [""; 0]);
 }
 
 #[test]
@@ -102,11 +108,11 @@ fn migration_waits_for_one_already_running_on_the_host() {
     world.crash();
     world.migrate("b", 5);
     world.run(secs(60));
-    assert_eq!(world.acts, [""; 0]);
-    assert_eq!(world.host.sighting(world.now).trouble.as_deref(), Some("another migration still runs here"));
+    assert_eq!(world.actions, [""; 0]);
+    assert_eq!(world.host.sighting(world.now).problem.as_deref(), Some("another migration still runs here"));
     world.end_migration(Exit::Code(1));
     world.run(secs(5));
-    assert_eq!(world.acts, ["migrate b"], "a newer grant is an operator's retry");
+    assert_eq!(world.actions, ["migrate b"], "a newer grant is an operator's retry");
 }
 
 #[test]
@@ -114,13 +120,13 @@ fn unstaged_migration_ends_as_not_started() {
     let mut world = serving(WITH_BALANCER, Some("a"));
     world.migrate("zz", 5);
     world.run(secs(700));
-    assert!(matches!(end(&world), Some(MigrationEnd::NotStarted { .. })), "{:?}", world.reports);
+    assert!(matches!(migration_end(&world), Some(MigrationEnd::NotStarted { .. })), "{:?}", world.reports);
     let tails = world.reports.iter().filter_map(|report| match report {
         Report::MigrationEnded { tail, .. } => Some(&**tail),
         _ => None,
     });
     assert_eq!(tails.collect::<Vec<_>>(), [""], "no output");
-    assert_eq!(world.acts, [""; 0]);
+    assert_eq!(world.actions, [""; 0]);
 }
 
 #[test]
@@ -133,8 +139,8 @@ fn lock_revoked_before_the_start_runs_nothing() {
     world.staged.insert(release("zz").id);
     world.crash();
     world.run(secs(60));
-    assert_eq!((world.acts.clone(), world.report_names()), (vec![], vec![]));
-    let state = world.host.ledger().migration.as_ref().map(|note| note.state);
+    assert_eq!((world.actions.clone(), world.report_names()), (vec![], vec![]));
+    let state = world.host.ledger().migration.as_ref().map(|entry| entry.state);
     assert_eq!(state, Some(MigrationProgress::Ended));
 }
 
@@ -158,9 +164,9 @@ fn stale_assignment_does_not_revoke_the_lock() {
         world.assign();
         world.run(secs(30));
         // Reports for the older grant do not matter, because the fleet would refuse them.
-        let ends = |report: &&Report| matches!(report, Report::MigrationEnded { fence, .. } if fence.revision == Revision(150));
-        assert_eq!(world.reports.iter().find(ends), None, "older: {older}");
-        assert_eq!(world.acts, ["migrate zz"], "older: {older}");
+        let is_end_report = |report: &&Report| matches!(report, Report::MigrationEnded { fence, .. } if fence.revision == Revision(150));
+        assert_eq!(world.reports.iter().find(is_end_report), None, "older: {older}");
+        assert_eq!(world.actions, ["migrate zz"], "older: {older}");
     }
 }
 
@@ -177,13 +183,13 @@ fn result_is_reported_again_after_a_recovery() {
     world.assignment.migrate = lock;
     world.assign();
     world.run(secs(8));
-    assert_eq!(end(&world), Some(&MigrationEnd::Succeeded));
-    assert_eq!(world.acts, [""; 0], "it is not started again");
+    assert_eq!(migration_end(&world), Some(&MigrationEnd::Succeeded));
+    assert_eq!(world.actions, [""; 0], "it is not started again");
 }
 
 #[test]
 fn record_of_another_grant_gives_an_unknown_result() {
-    for (number, named) in [(5, "c"), (4, "b")] {
+    for (number, release_id) in [(5, "c"), (4, "b")] {
         let mut world = serving(WITH_BALANCER, Some("a"));
         world.migrate("b", 5);
         world.run(secs(5));
@@ -191,11 +197,13 @@ fn record_of_another_grant_gives_an_unknown_result() {
         world.run(secs(5));
         world.clear_history();
         // The rebuilt cluster holds a different grant.
-        world.migrate(named, number);
+        world.migrate(release_id, number);
         world.run(secs(8));
-        let Some(MigrationEnd::Unknown { reason }) = end(&world) else { panic!("{:?}", world.reports) };
+        let Some(MigrationEnd::Unknown { reason }) = migration_end(&world) else {
+            panic!("{:?}", world.reports)
+        };
         assert!(reason.contains(release("b").id.as_str()), "{reason}");
-        assert_eq!(world.acts, [""; 0], "a used fence starts nothing");
+        assert_eq!(world.actions, [""; 0], "a used fence starts nothing");
     }
 }
 
@@ -203,7 +211,7 @@ fn record_of_another_grant_gives_an_unknown_result() {
 fn ledger_keeps_the_last_64_migrated_releases() {
     let mut world = serving(WITH_BALANCER, Some("a"));
     assert!(!serde_json::to_string(world.host.ledger()).unwrap().contains("migrated_before"));
-    let known = |world: &World| {
+    let migrated = |world: &World| {
         let ledger = world.host.ledger();
         let before = ledger.migrated_before.iter().map(|(fence, release)| (*fence, release.clone()));
         let all = before.chain(ledger.migrated());
@@ -217,13 +225,13 @@ fn ledger_keeps_the_last_64_migrated_releases() {
     }
     world.crash();
     let expected = [(6, "c"), (8, "b"), (9, "d")].map(|(revision, id)| (revision, release(id).id));
-    assert_eq!(known(&world), expected);
+    assert_eq!(migrated(&world), expected);
     for revision in 10..110 {
         world.migrate(&format!("e{revision}"), revision);
         world.run(secs(1));
     }
-    let known = known(&world);
-    assert_eq!((known.len(), known[0].0, known[63].0), (64, 46, 109));
+    let migrated = migrated(&world);
+    assert_eq!((migrated.len(), migrated[0].0, migrated[63].0), (64, 46, 109));
 }
 
 #[test]
@@ -237,10 +245,10 @@ fn deadline_applies_without_a_running_service() {
             world.crash();
         }
         world.run(secs(304));
-        assert_eq!(world.acts, ["migrate b"]);
+        assert_eq!(world.actions, ["migrate b"]);
         // The elapsed time is persisted every 10 s.
         world.run(secs(if crashes { 12 } else { 2 }));
-        assert_eq!(world.acts, ["migrate b", "stop migration"], "crashes: {crashes}");
+        assert_eq!(world.actions, ["migrate b", "stop migration"], "crashes: {crashes}");
     }
 }
 
@@ -256,6 +264,6 @@ fn started_grant_does_not_run_after_late_staging() {
     world.assign();
     world.crash();
     world.run(secs(30));
-    assert!(matches!(end(&world), Some(MigrationEnd::Unknown { .. })), "{:?}", world.reports);
-    assert_eq!(world.acts, [""; 0]);
+    assert!(matches!(migration_end(&world), Some(MigrationEnd::Unknown { .. })), "{:?}", world.reports);
+    assert_eq!(world.actions, [""; 0]);
 }

@@ -8,8 +8,6 @@ mod crashes;
 mod drains;
 mod effects;
 mod failures;
-mod freezes;
-mod frozen;
 mod health;
 mod migrations;
 mod phases;
@@ -19,7 +17,10 @@ mod random_faults;
 mod refusals;
 mod registrations;
 mod reports;
+mod revert_path;
 mod staging;
+mod stalled_changes;
+mod stalls;
 mod status_text;
 mod steady;
 mod stuck;
@@ -27,7 +28,6 @@ mod unavailable_checks;
 mod unused;
 mod verdicts;
 mod waits;
-mod way_back;
 mod with_fleet;
 mod world;
 
@@ -42,7 +42,7 @@ use crate::{
 };
 
 const SETUP: Setup = Setup {
-    headful: false,
+    has_balancer: false,
     probe: false,
     notifies_ready: false,
     instances: 1,
@@ -50,9 +50,9 @@ const SETUP: Setup = Setup {
     beside: None,
     seed: 7,
 };
-const WITH_BALANCER: Setup = Setup { headful: true, probe: true, ..SETUP };
-const PROBE_ONLY: Setup = Setup { headful: false, probe: true, ..SETUP };
-const NO_CHECKS: Setup = Setup { headful: false, probe: false, ..SETUP };
+const WITH_BALANCER: Setup = Setup { has_balancer: true, probe: true, ..SETUP };
+const PROBE_ONLY: Setup = Setup { has_balancer: false, probe: true, ..SETUP };
+const NO_CHECKS: Setup = Setup { has_balancer: false, probe: false, ..SETUP };
 
 fn secs(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
@@ -111,12 +111,12 @@ fn grant(revision: u64, from: Option<&str>, to: Option<&str>) -> ChangeGrant {
     }
 }
 
-/// A steady, registered host that runs `serving` under fence 1.
-fn serving(setup: Setup, serving: Option<&str>) -> World {
+/// A steady, registered host that runs the release `current` under fence 1.
+fn serving(setup: Setup, current: Option<&str>) -> World {
     let ledger =
-        Ledger { serving: serving.map(release), fence: serving.map(|_| fence(1)), ..Ledger::default() };
-    let mut world = World::new(setup, ledger, idle_assignment(serving));
-    if let Some(id) = serving {
+        Ledger { serving: current.map(release), fence: current.map(|_| fence(1)), ..Ledger::default() };
+    let mut world = World::new(setup, ledger, idle_assignment(current));
+    if let Some(id) = current {
         world.set_running(id, fence(1));
     }
     world.boot();

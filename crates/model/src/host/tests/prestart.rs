@@ -31,35 +31,43 @@ fn request_staging(world: &mut World, ids: &[&str]) {
 
 #[test]
 fn obstacle_delays_the_staged_report() {
-    let any = (host_obstacle("no environment file"), Some("no environment file"));
-    for (outlook, expected_obstacle) in [any, (release_obstacle("b", "no environment file"), None)] {
+    let host_case = (host_obstacle("no environment file"), Some("no environment file"));
+    for (obstacles, expected_obstacle) in [host_case, (release_obstacle("b", "no environment file"), None)] {
         let mut world = serving(WITH_BALANCER, Some("a"));
-        world.outlook = outlook;
+        world.obstacles = obstacles;
         request_staging(&mut world, &["b"]);
         world.run(secs(60));
         assert_eq!(reasons(&world), ["no environment file"], "reported once");
-        assert_eq!((world.report_count("staged b"), world.acts.len()), (0, 0), "{:?}", world.acts);
-        let seen = world.host.sighting(world.now);
-        assert_eq!((seen.obstacle.as_deref(), seen.trouble), (expected_obstacle, None), "reported once");
+        assert_eq!((world.report_count("staged b"), world.actions.len()), (0, 0), "{:?}", world.actions);
+        let sighting = world.host.sighting(world.now);
+        assert_eq!(
+            (sighting.obstacle.as_deref(), sighting.problem),
+            (expected_obstacle, None),
+            "reported once"
+        );
         request_staging(&mut world, &[]);
         world.run(secs(1));
-        let trouble = world.host.sighting(world.now).trouble;
-        assert_eq!(trouble.as_deref(), Some("no environment file"), "shown in the status without a push");
+        let status_error = world.host.sighting(world.now).problem;
+        assert_eq!(
+            status_error.as_deref(),
+            Some("no environment file"),
+            "shown in the status without a push"
+        );
         request_staging(&mut world, &["b"]);
-        world.outlook = PrestartResult::default();
+        world.obstacles = PrestartResult::default();
         assert!(
             world.run_until(secs(5), |world| world.report_count("staged b") == 1),
             "{:?}",
             world.report_names()
         );
-        assert_eq!(world.host.sighting(world.now).trouble, None);
+        assert_eq!(world.host.sighting(world.now).problem, None);
     }
 }
 
 #[test]
 fn obstacle_blocks_only_its_release() {
     let mut world = serving(WITH_BALANCER, Some("a"));
-    world.outlook = release_obstacle("b", "no interpreter");
+    world.obstacles = release_obstacle("b", "no interpreter");
     request_staging(&mut world, &["b", "c"]);
     world.run(secs(20));
     assert_eq!(
@@ -72,23 +80,23 @@ fn obstacle_blocks_only_its_release() {
 
 #[test]
 fn obstacle_after_staging_abandons_the_change() {
-    let back = "a runs, and could not be started again: no interpreter";
+    let fallback_obstacle = "a runs, and could not be started again: no interpreter";
     let cases = [
         (host_obstacle("the disk is full"), "the disk is full"),
         (release_obstacle("b", "no interpreter"), "no interpreter"),
-        (release_obstacle("a", "no interpreter"), back),
+        (release_obstacle("a", "no interpreter"), fallback_obstacle),
     ];
-    for (outlook, why) in cases {
+    for (obstacles, why) in cases {
         let mut world = serving(WITH_BALANCER, Some("a"));
         request_staging(&mut world, &["b", "a"]);
         world.run(secs(5));
         world.clear_history();
-        world.outlook = outlook;
+        world.obstacles = obstacles;
         world.change(Some("a"), Some("b")).run(secs(30));
         assert_eq!((world.report_names(), reasons(&world)), (vec!["abandoned".to_owned()], vec![why]));
-        assert_eq!(world.acts, [""; 0], "nothing was touched");
+        assert_eq!(world.actions, [""; 0], "nothing was touched");
         world.clear_history();
-        world.outlook = PrestartResult::default();
+        world.obstacles = PrestartResult::default();
         world.grant(grant(6, Some("a"), Some("b")));
         world.run(secs(120));
         assert_eq!(world.report_count("changed"), 1, "{:?}", world.report_names());
@@ -97,23 +105,23 @@ fn obstacle_after_staging_abandons_the_change() {
 
 #[test]
 fn rollback_proceeds_unless_its_target_cannot_start() {
-    let way_back = |grant: &mut ChangeGrant| grant.fallback = false;
+    let without_fallback = |grant: &mut ChangeGrant| grant.fallback = false;
     let in_rollout = |grant: &mut ChangeGrant| grant.rollout = Some(crate::RolloutId(9));
-    for change in [way_back, in_rollout] {
-        for (outlook, is_taken) in
+    for edit_grant in [without_fallback, in_rollout] {
+        for (obstacles, proceeds) in
             [(release_obstacle("b", "no interpreter"), true), (host_obstacle("no environment file"), false)]
         {
             let mut world = serving(WITH_BALANCER, Some("b"));
             request_staging(&mut world, &["a"]);
             world.run(secs(5));
             world.clear_history();
-            world.outlook = outlook;
+            world.obstacles = obstacles;
             let mut change_grant = grant(5, Some("b"), Some("a"));
-            change(&mut change_grant);
+            edit_grant(&mut change_grant);
             world.grant(change_grant);
             world.run(secs(120));
-            assert_eq!(world.report_count("changed") == 1, is_taken, "{:?}", world.report_names());
-            assert_eq!(world.acts.is_empty(), !is_taken, "the host acts only if the target can start");
+            assert_eq!(world.report_count("changed") == 1, proceeds, "{:?}", world.report_names());
+            assert_eq!(world.actions.is_empty(), !proceeds, "the host acts only if the target can start");
         }
     }
 }
@@ -121,17 +129,17 @@ fn rollback_proceeds_unless_its_target_cannot_start() {
 #[test]
 fn unavailable_or_rebooted_host_ignores_obstacles() {
     let mut world = serving(WITH_BALANCER, Some("a"));
-    world.outlook = host_obstacle("no environment file");
+    world.obstacles = host_obstacle("no environment file");
     world.reboot();
     world.run(secs(60));
-    assert!(world.acts.contains(&"start a".to_owned()), "{:?}", world.acts);
+    assert!(world.actions.contains(&"start a".to_owned()), "{:?}", world.actions);
     assert_eq!(world.host.sighting(world.now).availability, Availability::In);
 
     let mut world = serving(WITH_BALANCER, Some("a"));
-    world.set_behaviour("a", Behaviour { healthy: None, ..HEALTHY });
+    world.set_behaviour("a", Behaviour { healthy_after: None, ..HEALTHY });
     world.run(secs(60));
     assert_eq!(world.host.sighting(world.now).availability, Availability::Out);
-    world.outlook = host_obstacle("no environment file");
+    world.obstacles = host_obstacle("no environment file");
     request_staging(&mut world, &["b", "a"]);
     world.change(Some("a"), Some("b")).run(secs(120));
     assert_eq!(world.report_count("changed"), 1, "{:?}", world.report_names());

@@ -14,31 +14,32 @@ use crate::{
 /// How a release behaves once it is started.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Behaviour {
-    pub(super) exits: Option<(Duration, i32)>,
-    pub(super) healthy: Option<Duration>,
-    pub(super) in_service: Option<Duration>,
+    /// The delay and the exit code.
+    pub(super) exits_after: Option<(Duration, i32)>,
+    pub(super) healthy_after: Option<Duration>,
+    pub(super) in_service_after: Option<Duration>,
 }
 
 pub(super) const HEALTHY: Behaviour = Behaviour {
-    exits: None,
-    healthy: Some(Duration::from_millis(300)),
-    in_service: Some(Duration::from_secs(1)),
+    exits_after: None,
+    healthy_after: Some(Duration::from_millis(300)),
+    in_service_after: Some(Duration::from_secs(1)),
 };
 
 /// A process that runs and is ready.
 pub(super) fn running(release: ReleaseId, fence: Fence, pid: u32, restarts: u32) -> Process {
-    Process::Running { release, fence, pid, restarts, ready: true, status: None, unheard: false }
+    Process::Running { release, fence, pid, restarts, ready: true, status: None, readiness_unknown: false }
 }
 
 impl World {
-    pub(super) fn set_running(&mut self, id: &str, under: Fence) {
+    pub(super) fn set_running(&mut self, id: &str, fence: Fence) {
         self.pid += 1;
-        self.process = running(id.parse().unwrap(), under, self.pid, 0);
-        self.keep = true;
-        self.newest = Some(under);
+        self.process = running(id.parse().unwrap(), fence, self.pid, 0);
+        self.keep_running = true;
+        self.newest_fence = Some(fence);
         self.started = Timestamp(0);
         self.registration =
-            if self.setup.headful { Registration::Joined(Timestamp(0)) } else { Registration::Absent };
+            if self.setup.has_balancer { Registration::Joined(Timestamp(0)) } else { Registration::Absent };
     }
 
     /// Reboots the host. The process is gone, with an unknown exit status.
@@ -46,46 +47,46 @@ impl World {
         if let Process::Running { release, fence, .. } = self.process.clone() {
             self.process = Process::Exited { release, fence, exit: Exit::Unknown, restarts: 0, note: None };
         }
-        self.change += 1;
-        self.keep = false;
+        self.change_count += 1;
+        self.keep_running = false;
         self.crash();
     }
 
-    /// Freezes the host and its service for `length`. The balancer reports it as unhealthy for another `unhealthy_for`.
-    pub(super) fn freeze(&mut self, length: Duration, unhealthy_for: Duration) {
+    /// Stalls the host and its service for `length`. The balancer then reports the host unhealthy for `unhealthy_for`.
+    pub(super) fn stall(&mut self, length: Duration, unhealthy_for: Duration) {
         self.now = self.now + length;
         self.started = self.started + length;
         self.unhealthy_until = self.now + unhealthy_for;
     }
 
-    pub(super) fn exit_process(&mut self, of: u32) {
+    pub(super) fn exit_process(&mut self, target_pid: u32) {
         if let Process::Running { release, fence, pid, restarts, .. } = self.process.clone()
-            && pid == of
+            && pid == target_pid
         {
-            let code = self.behaviour(&release).exits.map_or(1, |(_, code)| code);
+            let code = self.behaviour(&release).exits_after.map_or(1, |(_, code)| code);
             self.process =
                 Process::Exited { release, fence, exit: Exit::Code(code), restarts, note: self.note.clone() };
-            self.restart_if_kept();
+            self.schedule_auto_restart();
             self.notify();
         }
     }
 
-    pub(super) fn restart_process(&mut self, of: u32) {
+    pub(super) fn restart_process(&mut self, target_pid: u32) {
         if let Process::Exited { release, fence, restarts, .. } = self.process.clone()
-            && of == self.pid
-            && self.keep
+            && target_pid == self.pid
+            && self.keep_running
         {
             // A release that is missing from the store cannot start, so the keeper retries.
             match self.staged.contains(&release) {
                 true => self.run_process(release, fence, restarts + 1),
-                false => self.restart_if_kept(),
+                false => self.schedule_auto_restart(),
             }
             self.notify();
         }
     }
 
-    pub(super) fn restart_if_kept(&mut self) {
-        if self.keep && matches!(self.process, Process::Exited { .. }) {
+    pub(super) fn schedule_auto_restart(&mut self) {
+        if self.keep_running && matches!(self.process, Process::Exited { .. }) {
             let pid = self.pid;
             self.schedule(self.now + Duration::from_millis(500), Scheduled::Restart(pid));
         }
@@ -99,25 +100,26 @@ impl World {
     pub(super) fn run_process(&mut self, release: ReleaseId, fence: Fence, restarts: u32) {
         self.pid += 1;
         self.started = self.now;
-        if let Some((after, _)) = self.behaviour(&release).exits {
+        if let Some((after, _)) = self.behaviour(&release).exits_after {
             let pid = self.pid;
             self.schedule(self.now + after, Scheduled::Exit(pid));
         }
         self.process = running(release, fence, self.pid, restarts);
     }
 
+    /// Sends the current state of the process to the host machine.
     pub(super) fn notify(&mut self) {
-        self.change += 1;
+        self.change_count += 1;
         let observed = self.observed();
         self.send_after(1, Event::ProcessChanged(observed));
     }
 
     pub(super) fn observed(&self) -> Observation {
         Observation {
-            change: self.change,
+            change_count: self.change_count,
             process: self.process.clone(),
             migration: self.migration.clone(),
-            fence: self.newest,
+            fence: self.newest_fence,
             beside: None,
             instances: self.instances.clone(),
         }
@@ -137,7 +139,7 @@ impl World {
     pub(super) fn is_healthy(&self) -> bool {
         match &self.process {
             Process::Running { release, .. } => {
-                self.behaviour(release).healthy.is_some_and(|after| self.started + after <= self.now)
+                self.behaviour(release).healthy_after.is_some_and(|after| self.started + after <= self.now)
             }
             _ => false,
         }

@@ -17,9 +17,9 @@ impl Rng {
 
     fn behaviour(&mut self) -> Behaviour {
         match self.below(5) {
-            0 => Behaviour { healthy: None, ..HEALTHY },
-            1 => Behaviour { in_service: None, ..HEALTHY },
-            2 => Behaviour { exits: Some((Duration::from_millis(self.below(9_000)), 1)), ..HEALTHY },
+            0 => Behaviour { healthy_after: None, ..HEALTHY },
+            1 => Behaviour { in_service_after: None, ..HEALTHY },
+            2 => Behaviour { exits_after: Some((Duration::from_millis(self.below(9_000)), 1)), ..HEALTHY },
             _ => HEALTHY,
         }
     }
@@ -53,8 +53,8 @@ fn run_seed(seed: u64) {
     let mut world = serving(setup, Some("a"));
     for round in 0..4 {
         let to = ["a", "b", "c"][usize::try_from(rng.below(3)).unwrap()];
-        let bad = rng.behaviour();
-        world.set_behaviour(to, bad);
+        let behaviour = rng.behaviour();
+        world.set_behaviour(to, behaviour);
         let from = world.assignment.current.clone();
         world.grant(grant(10 + round, from.as_ref().map(|release| release.id.as_str()), Some(to)));
         for _ in 0..rng.below(12) {
@@ -74,13 +74,13 @@ fn run_seed(seed: u64) {
         let is_settled = world.run_until(secs(900), |world| {
             world.assignment.change.is_none() && world.host.ledger().change.is_none()
         });
-        let what = format!("seed {seed}, round {round}: {:?}", world.host.sighting(world.now));
-        assert!(is_settled, "never settled; {what}");
+        let context = format!("seed {seed}, round {round}: {:?}", world.host.sighting(world.now));
+        assert!(is_settled, "never settled; {context}");
         world.run(secs(120));
         let serving = world.host.ledger().serving.clone();
-        assert_eq!(world.running(), serving.as_ref().map(|release| release.id.as_str()), "{what}");
-        assert_eq!(world.assignment.current, serving, "the fleet records another release; {what}");
-        assert_eq!(world.assignment.availability, Availability::In, "{what}");
+        assert_eq!(world.running(), serving.as_ref().map(|release| release.id.as_str()), "{context}");
+        assert_eq!(world.assignment.current, serving, "the fleet records another release; {context}");
+        assert_eq!(world.assignment.availability, Availability::In, "{context}");
     }
 }
 

@@ -24,15 +24,15 @@ fn failure(world: &World) -> Option<&Failure> {
     })
 }
 
-fn end(world: &World) -> Option<&MigrationEnd> {
+fn migration_end(world: &World) -> Option<&MigrationEnd> {
     world.reports.iter().find_map(|report| match report {
         Report::MigrationEnded { end, .. } => Some(end),
         _ => None,
     })
 }
 
-fn trouble(world: &World) -> String {
-    world.host.sighting(world.now).trouble.unwrap_or_default()
+fn status_error(world: &World) -> String {
+    world.host.sighting(world.now).problem.unwrap_or_default()
 }
 
 #[test]
@@ -54,8 +54,8 @@ fn only_exec_errors_blame_the_release() {
     let exec = Denied::Exec { text: "no interpreter".to_owned() };
     let occupied = Denied::Occupied { text: "z runs".to_owned() };
     for (denied, cause, reason) in [
-        (permanent, Cause::Surroundings, "ask the keeper: no"),
-        (occupied, Cause::Surroundings, "start: z runs"),
+        (permanent, Cause::Infrastructure, "ask the keeper: no"),
+        (occupied, Cause::Infrastructure, "start: z runs"),
         (exec, Cause::Release, "no interpreter"),
     ] {
         let mut world = serving(WITH_BALANCER, Some("a"));
@@ -79,36 +79,37 @@ fn vanished_process_does_not_blame_the_release() {
     assert!(world.run_until(secs(60), |world| world.running() == Some("b")));
     world.process = Process::Stopped;
     world.notify();
-    assert!(world.run_until(secs(10), |world| failure(world).is_some()), "{}", trouble(&world));
+    assert!(world.run_until(secs(10), |world| failure(world).is_some()), "{}", status_error(&world));
     let failure = failure(&world).unwrap();
-    assert_eq!((failure.phase, failure.cause), (PhaseKind::Starting, Cause::Surroundings));
+    assert_eq!((failure.phase, failure.cause), (PhaseKind::Starting, Cause::Infrastructure));
     assert_eq!(failure.reason, "the supervisor no longer runs it");
 }
 
 #[test]
 fn failed_release_is_not_kept_running() {
     let mut world = serving(WITH_BALANCER, Some("a"));
-    world.set_behaviour("b", Behaviour { healthy: None, ..HEALTHY });
+    world.set_behaviour("b", Behaviour { healthy_after: None, ..HEALTHY });
     world.change(Some("a"), Some("b"));
     assert!(world.run_until(secs(300), |world| failure(world).is_some()));
     world.supervisor_is_down = true;
     assert!(world.run_until(secs(600), |world| world.report_count("stuck") == 1));
     world.run(secs(5));
-    assert_eq!((world.running(), world.keep), (Some("b"), false));
+    assert_eq!((world.running(), world.keep_running), (Some("b"), false));
 
-    // The same case, with the old release barred.
+    // The same holds when the grant forbids a fallback to the old release.
     let mut world = serving(WITH_BALANCER, Some("a"));
-    world.set_behaviour("b", Behaviour { in_service: None, ..HEALTHY });
+    world.set_behaviour("b", Behaviour { in_service_after: None, ..HEALTHY });
     world.grant(ChangeGrant { fallback: false, ..grant(5, Some("a"), Some("b")) });
     assert!(world.run_until(secs(300), |world| world.report_count("stuck") == 1));
     world.run(secs(1));
-    assert_eq!((world.running(), world.keep), (Some("b"), false), "it drains");
+    assert_eq!((world.running(), world.keep_running), (Some("b"), false), "b should still be draining");
 }
 
 #[test]
 fn keeper_restarts_a_crashing_old_release() {
     let mut world = serving(WITH_BALANCER, Some("a"));
-    let exits = Behaviour { exits: Some((Duration::from_millis(5), 1)), healthy: None, ..HEALTHY };
+    let exits =
+        Behaviour { exits_after: Some((Duration::from_millis(5), 1)), healthy_after: None, ..HEALTHY };
     world.behaviours = [("a".into(), exits), ("b".into(), exits)].into();
     world.verify_ms = 30;
     world.change(Some("a"), Some("b"));
@@ -118,7 +119,7 @@ fn keeper_restarts_a_crashing_old_release() {
         world.report_names()
     );
     world.run(secs(60));
-    let starts = world.acts.iter().filter(|act| *act == "start a").count();
+    let starts = world.actions.iter().filter(|action| *action == "start a").count();
     assert!(starts <= 2, "{starts} times");
     assert!(world.host.sighting(world.now).restarts > 10, "the keeper starts it again and again");
 }
@@ -129,29 +130,31 @@ fn failed_migrate_call_is_retried() {
         let mut world = serving(WITH_BALANCER, Some("a"));
         world.injected_errors = vec![("migrate", denied)];
         world.migrate("b", 5);
-        assert!(world.run_until(secs(2), |world| trouble(world).starts_with("ask the keeper: no; retrying")));
-        assert_eq!((world.acts.len(), end(&world)), (0, None));
+        assert!(
+            world.run_until(secs(2), |world| status_error(world).starts_with("ask the keeper: no; retrying"))
+        );
+        assert_eq!((world.actions.len(), migration_end(&world)), (0, None));
         world.run(secs(10));
-        assert_eq!((world.acts.clone(), end(&world)), (vec!["migrate b".to_owned()], None));
+        assert_eq!((world.actions.clone(), migration_end(&world)), (vec!["migrate b".to_owned()], None));
         world.end_migration(crate::host::Exit::Code(0));
         world.run(secs(5));
-        assert_eq!(end(&world), Some(&MigrationEnd::Succeeded));
+        assert_eq!(migration_end(&world), Some(&MigrationEnd::Succeeded));
     }
 }
 
 #[test]
 fn unrecorded_migrate_call_is_retried() {
     let mut world = serving(WITH_BALANCER, Some("a"));
-    world.migrations_forgotten = 1;
+    world.ignored_migrations = 1;
     world.migrate("b", 5);
     let expected_text = "the supervisor has no record of the migration yet; retrying";
     assert!(
-        world.run_until(secs(2), |world| trouble(world).starts_with(expected_text)),
+        world.run_until(secs(2), |world| status_error(world).starts_with(expected_text)),
         "{}",
-        trouble(&world)
+        status_error(&world)
     );
     world.run(secs(10));
-    assert_eq!((world.acts.clone(), trouble(&world)), (vec!["migrate b".to_owned()], String::new()));
+    assert_eq!((world.actions.clone(), status_error(&world)), (vec!["migrate b".to_owned()], String::new()));
 }
 
 #[test]
@@ -166,9 +169,9 @@ fn permanent_migrate_errors_are_not_retried() {
         world.injected_errors = vec![("migrate", denied)];
         world.migrate("b", 5);
         world.run(secs(2));
-        assert_eq!(end(&world), Some(&expected));
+        assert_eq!(migration_end(&world), Some(&expected));
         world.run(secs(60));
-        assert_eq!(world.acts, [""; 0]);
+        assert_eq!(world.actions, [""; 0]);
     }
 }
 
@@ -183,9 +186,9 @@ fn failed_migration_stop_is_retried() {
         world.injected_errors = vec![("stop migration", denied)];
         world.migrate("b", 5);
         world.run(secs(610));
-        assert_eq!(world.acts, ["migrate b", "stop migration", "stop migration"]);
+        assert_eq!(world.actions, ["migrate b", "stop migration", "stop migration"]);
         assert_eq!(
-            end(&world),
+            migration_end(&world),
             Some(&MigrationEnd::Unknown {
                 reason: "deadline of 10m passed; it was stopped, but may still commit".into()
             })

@@ -11,13 +11,13 @@ fn is_settled(world: &World) -> bool {
     world.assignment.change.is_none() && world.host.ledger().change.is_none()
 }
 
-/// A change from a to b in which `act` has just been done.
-fn run_to(act: &str, b: Behaviour) -> World {
+/// A change from a to b in which `action` has just been done.
+fn run_to(action: &str, behaviour: Behaviour) -> World {
     let mut world = serving(WITH_BALANCER, Some("a"));
-    world.set_behaviour("b", b);
+    world.set_behaviour("b", behaviour);
     world.change(Some("a"), Some("b"));
-    let done = |world: &World| world.acts.last().is_some_and(|last| last == act);
-    assert!(world.run_until(secs(60), done), "{act}: {:?}", world.acts);
+    let done = |world: &World| world.actions.last().is_some_and(|last| last == action);
+    assert!(world.run_until(secs(60), done), "{action}: {:?}", world.actions);
     world
 }
 
@@ -25,12 +25,12 @@ fn run_to(act: &str, b: Behaviour) -> World {
 fn undone_leave_or_join_is_repeated() {
     let mut world = run_to("leave", HEALTHY);
     world.registration = Registration::Joined(Timestamp(0));
-    assert!(!world.run_until(secs(8), |world| world.acts != ["leave"]), "repeated too early");
+    assert!(!world.run_until(secs(8), |world| world.actions != ["leave"]), "repeated too early");
     assert!(world.run_until(secs(60), is_settled), "{:?}", world.host.sighting(world.now));
-    assert_eq!(world.acts, ["leave", "leave", "stop", "start b", "join"]);
+    assert_eq!(world.actions, ["leave", "leave", "stop", "start b", "join"]);
 
     for registration in [Registration::Absent, Registration::Left(Timestamp(1_000_000))] {
-        let mut world = run_to("join", Behaviour { in_service: Some(secs(5)), ..HEALTHY });
+        let mut world = run_to("join", Behaviour { in_service_after: Some(secs(5)), ..HEALTHY });
         world.registration = registration;
         world.drain = secs(3_600);
         assert!(
@@ -38,7 +38,7 @@ fn undone_leave_or_join_is_repeated() {
             "{registration:?}: {:?}",
             world.host.sighting(world.now)
         );
-        assert_eq!(world.acts, ["leave", "stop", "start b", "join", "join"], "{registration:?}");
+        assert_eq!(world.actions, ["leave", "stop", "start b", "join", "join"], "{registration:?}");
     }
 }
 
@@ -46,9 +46,9 @@ fn undone_leave_or_join_is_repeated() {
 fn slow_leave_or_join_is_not_repeated() {
     let mut world = serving(WITH_BALANCER, Some("a"));
     world.drain = secs(60);
-    world.set_behaviour("b", Behaviour { in_service: Some(secs(60)), ..HEALTHY });
+    world.set_behaviour("b", Behaviour { in_service_after: Some(secs(60)), ..HEALTHY });
     assert!(world.change(Some("a"), Some("b")).run_until(secs(300), is_settled));
-    assert_eq!(world.acts, ["leave", "stop", "start b", "join"]);
+    assert_eq!(world.actions, ["leave", "stop", "start b", "join"]);
 }
 
 #[test]
@@ -63,8 +63,9 @@ fn api_outage_extends_join_but_not_drain_deadline() {
     let took = world.now.since(started_at);
     assert!(took < limit + secs(20), "it drained for {took:?}");
 
-    // The target needs 100 s of its 120 s deadline. Registration fails for the first 100 s, during which the agent crashes.
-    let mut world = run_to("start b", Behaviour { in_service: Some(secs(100)), ..HEALTHY });
+    // The target needs 100 s of the 120 s join deadline to enter service. Before that, registration fails for 100 s,
+    // during which the agent crashes.
+    let mut world = run_to("start b", Behaviour { in_service_after: Some(secs(100)), ..HEALTHY });
     world.api_down_until = world.now + secs(100);
     world.run(secs(90));
     world.crash();
@@ -77,14 +78,14 @@ fn agent_crash_during_rejoin_keeps_the_old_process() {
     let mut world = serving(WITH_BALANCER, Some("a"));
     let before = world.process.clone();
     world.drain = secs(3_600);
-    world.set_behaviour("a", Behaviour { in_service: Some(secs(30)), ..HEALTHY });
+    world.set_behaviour("a", Behaviour { in_service_after: Some(secs(30)), ..HEALTHY });
     world.change(Some("a"), Some("b"));
-    assert!(world.run_until(secs(600), |world| world.acts == ["leave", "join"]), "{:?}", world.acts);
+    assert!(world.run_until(secs(600), |world| world.actions == ["leave", "join"]), "{:?}", world.actions);
     world.run(secs(5));
     world.crash();
     assert!(world.run_until(secs(120), is_settled), "{:?}", world.host.sighting(world.now));
     assert_eq!(world.report_names().last().map(String::as_str), Some("abandoned"));
-    assert!(world.acts.iter().all(|act| act == "leave" || act == "join"), "{:?}", world.acts);
+    assert!(world.actions.iter().all(|action| action == "leave" || action == "join"), "{:?}", world.actions);
     assert_eq!(world.process, before);
 }
 
@@ -92,12 +93,14 @@ fn agent_crash_during_rejoin_keeps_the_old_process() {
 #[test]
 fn brief_unhealthiness_does_not_fail_a_soak() {
     let is_soaking = |world: &World| world.host.sighting(world.now).phase == PhaseKind::Soaking;
-    for (by_probe, tenth) in [true, false].into_iter().flat_map(|by| (0..60).map(move |at| (by, at))) {
+    for (fails_probe, delay_tenths) in
+        [true, false].into_iter().flat_map(|by| (0..60).map(move |at| (by, at)))
+    {
         let mut world = run_to("join", HEALTHY);
         assert!(world.run_until(secs(60), is_soaking));
-        world.run(Duration::from_millis(100 * tenth));
-        if by_probe {
-            world.set_behaviour("b", Behaviour { healthy: None, ..HEALTHY });
+        world.run(Duration::from_millis(100 * delay_tenths));
+        if fails_probe {
+            world.set_behaviour("b", Behaviour { healthy_after: None, ..HEALTHY });
             world.run(Duration::from_millis(900));
             world.set_behaviour("b", HEALTHY);
         } else {
@@ -107,7 +110,7 @@ fn brief_unhealthiness_does_not_fail_a_soak() {
         assert_eq!(
             (world.report_count("failed"), world.running()),
             (0, Some("b")),
-            "after {tenth}: {:?}",
+            "after {delay_tenths}: {:?}",
             world.reports
         );
     }
@@ -121,9 +124,9 @@ fn success_just_before_a_deadline_is_detected() {
         let before = Duration::from_millis(ms);
         let mut world = serving(WITH_BALANCER, Some("a"));
         world.drain = deadlines.drain - before;
-        world.set_behaviour("b", Behaviour { in_service: Some(deadlines.join - before), ..HEALTHY });
+        world.set_behaviour("b", Behaviour { in_service_after: Some(deadlines.join - before), ..HEALTHY });
         assert!(world.change(Some("a"), Some("b")).run_until(secs(900), is_settled));
-        assert_eq!(world.acts, ["leave", "stop", "start b", "join"], "{ms} ms before");
+        assert_eq!(world.actions, ["leave", "stop", "start b", "join"], "{ms} ms before");
     }
 }
 
@@ -133,18 +136,18 @@ fn absent_target_stops_despite_a_failing_leave() {
     world.leave_fault = Some(FaultKind::Throttled);
     world.registration = Registration::Absent;
     assert!(world.change(Some("a"), Some("b")).run_until(secs(60), is_settled));
-    assert_eq!(world.acts, ["stop", "start b", "join"]);
+    assert_eq!(world.actions, ["stop", "start b", "join"]);
 }
 
 #[test]
 fn exited_process_skips_the_drain() {
     let mut world = serving(WITH_BALANCER, Some("a"));
     world.drain = secs(300);
-    world.keep = false;
+    world.keep_running = false;
     world.change(Some("a"), Some("b"));
-    assert!(world.run_until(secs(10), |world| world.acts == ["leave"]));
+    assert!(world.run_until(secs(10), |world| world.actions == ["leave"]));
     world.exit_now();
-    assert!(world.run_until(secs(10), |world| world.running() == Some("b")), "{:?}", world.acts);
+    assert!(world.run_until(secs(10), |world| world.running() == Some("b")), "{:?}", world.actions);
 }
 
 #[test]
@@ -156,16 +159,16 @@ fn revert_without_fallback_works_only_before_stop() {
     let without_fallback = || ChangeGrant { fallback: false, ..grant(5, Some("a"), Some("b")) };
     let mut world = serving(WITH_BALANCER, Some("a"));
     world.grant(without_fallback());
-    assert!(world.run_until(secs(10), |world| world.acts == ["leave"]));
+    assert!(world.run_until(secs(10), |world| world.actions == ["leave"]));
     request_revert(&mut world);
     assert!(world.run_until(secs(60), is_settled));
-    assert_eq!((world.acts.clone(), world.running()), (vec!["leave".into(), "join".into()], Some("a")));
+    assert_eq!((world.actions.clone(), world.running()), (vec!["leave".into(), "join".into()], Some("a")));
 
     let mut world = serving(WITH_BALANCER, Some("a"));
     world.supervisor_is_down = true;
     world.grant(without_fallback());
-    let stops = |world: &World| world.host.sighting(world.now).phase == PhaseKind::Stopping;
-    assert!(world.run_until(secs(30), stops));
+    let is_stopping = |world: &World| world.host.sighting(world.now).phase == PhaseKind::Stopping;
+    assert!(world.run_until(secs(30), is_stopping));
     request_revert(&mut world);
     world.run(secs(1));
     world.supervisor_is_down = false;

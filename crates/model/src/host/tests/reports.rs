@@ -12,7 +12,7 @@ fn change_waits_for_the_store_listing() {
     world.store_is_down = true;
     world.crash();
     world.change(Some("a"), Some("b")).run(secs(60));
-    assert_eq!((world.report_names(), world.acts.clone()), (vec![], vec![]));
+    assert_eq!((world.report_names(), world.actions.clone()), (vec![], vec![]));
     world.store_is_down = false;
     assert!(world.run_until(secs(120), is_settled), "{:?}", world.host.sighting(world.now));
     assert_eq!(world.running(), Some("b"));
@@ -30,7 +30,7 @@ fn revert_during_the_start_request_abandons() {
         "{:?}",
         world.report_names()
     );
-    assert_eq!(world.acts, [""; 0]);
+    assert_eq!(world.actions, [""; 0]);
 }
 
 #[test]
@@ -65,9 +65,9 @@ fn report_ids_increase() {
     assert!(world.change(Some("a"), Some("b")).run_until(secs(60), is_settled));
     world.run(secs(10));
     assert!(
-        world.proposed.len() > 9 && world.proposed.is_sorted_by(|one, next| one < next),
+        world.report_ids.len() > 9 && world.report_ids.is_sorted_by(|one, next| one < next),
         "{:?}",
-        world.proposed
+        world.report_ids
     );
 }
 
@@ -89,7 +89,7 @@ fn staging_errors_are_deduplicated_and_back_off() {
     world.assignment.stage = vec![release("x")];
     world.assign();
     world.run(secs(300));
-    assert!((10..20).contains(&world.acts.len()), "{} times in 5 minutes", world.acts.len());
+    assert!((10..20).contains(&world.actions.len()), "{} times in 5 minutes", world.actions.len());
 }
 
 #[test]
@@ -107,10 +107,10 @@ fn process_is_kept_running_after_every_change() {
 }
 
 #[test]
-fn runs_is_not_reported_during_a_change() {
+fn current_release_is_not_reported_during_a_change() {
     let mut world = serving(WITH_BALANCER, Some("a"));
     world.change(Some("a"), Some("b"));
-    assert!(world.run_until(secs(10), |world| world.acts == ["leave"]));
+    assert!(world.run_until(secs(10), |world| world.actions == ["leave"]));
     world.assignment.change = None;
     world.assignment.current = Some(release("z"));
     world.assign();

@@ -11,8 +11,14 @@ fn host_with_staged(staged: &[&str]) -> Host {
     let mut host = Host::new(NO_CHECKS, Ledger::default());
     let effects = host.handle(Event::Booted, Timestamp(0));
     let process = Process::Stopped;
-    let observed =
-        Observation { change: 0, process, migration: None, fence: None, beside: None, instances: vec![] };
+    let observed = Observation {
+        change_count: 0,
+        process,
+        migration: None,
+        fence: None,
+        beside: None,
+        instances: vec![],
+    };
     for effect in effects {
         let answer = match effect {
             Effect::Observe { ticket } => Event::Observed { ticket, result: Ok(observed.clone()) },
@@ -34,21 +40,21 @@ fn request_staging(host: &mut Host, stage: &[&str]) -> Vec<Effect> {
     host.handle(Event::Assigned { revision: Revision(1), assignment }, Timestamp(2))
 }
 
-fn listing(effects: &[Effect]) -> Option<Ticket> {
+fn list_ticket(effects: &[Effect]) -> Option<Ticket> {
     effects.iter().find_map(|effect| match effect {
         Effect::QueryStaged { ticket } => Some(*ticket),
         _ => None,
     })
 }
 
-fn staging(effects: &[Effect]) -> Option<Ticket> {
+fn stage_ticket(effects: &[Effect]) -> Option<Ticket> {
     effects.iter().find_map(|effect| match effect {
         Effect::Stage { ticket, .. } => Some(*ticket),
         _ => None,
     })
 }
 
-fn collecting(effects: &[Effect]) -> Option<Ticket> {
+fn collect_ticket(effects: &[Effect]) -> Option<Ticket> {
     effects.iter().find_map(|effect| match effect {
         Effect::Collect { ticket, .. } => Some(*ticket),
         _ => None,
@@ -56,44 +62,44 @@ fn collecting(effects: &[Effect]) -> Option<Ticket> {
 }
 
 /// Asserts that the stale response is dropped, and that the response to a second query is used.
-fn assert_listed_again(host: &mut Host, query: Ticket, before: &[&str], now: &[&str]) {
-    let read = Event::StagedRead { ticket: query, result: Ok(ids(before)) };
+fn assert_listed_again(host: &mut Host, query: Ticket, stale: &[&str], current: &[&str]) {
+    let read = Event::StagedRead { ticket: query, result: Ok(ids(stale)) };
     let effects = host.handle(read, Timestamp(9));
-    assert_eq!((listing(&effects).is_some(), staging(&effects)), (true, None), "{effects:?}");
-    assert_eq!(host.sighting(Timestamp(9)).staged, ids(now));
-    let ticket = listing(&effects).unwrap();
-    let effects = host.handle(Event::StagedRead { ticket, result: Ok(ids(now)) }, Timestamp(10));
-    assert_eq!((listing(&effects), host.sighting(Timestamp(10)).staged), (None, ids(now)));
+    assert_eq!((list_ticket(&effects).is_some(), stage_ticket(&effects)), (true, None), "{effects:?}");
+    assert_eq!(host.sighting(Timestamp(9)).staged, ids(current));
+    let ticket = list_ticket(&effects).unwrap();
+    let effects = host.handle(Event::StagedRead { ticket, result: Ok(ids(current)) }, Timestamp(10));
+    assert_eq!((list_ticket(&effects), host.sighting(Timestamp(10)).staged), (None, ids(current)));
 }
 
 #[test]
 fn staging_invalidates_a_pending_listing() {
-    for more in [&["x"][..], &["x", "y"][..]] {
+    for added in [&["x"][..], &["x", "y"][..]] {
         let mut host = host_with_staged(&[]);
-        let mut effects = request_staging(&mut host, more);
-        let query = listing(&effects).expect("the host should list the store");
-        for _ in more {
-            let ticket = staging(&effects).expect("the host should stage");
+        let mut effects = request_staging(&mut host, added);
+        let query = list_ticket(&effects).expect("the host should list the store");
+        for _ in added {
+            let ticket = stage_ticket(&effects).expect("the host should stage");
             effects = host.handle(Event::StageEnded { ticket, result: Ok(()) }, Timestamp(3));
         }
-        assert_listed_again(&mut host, query, &[], more);
+        assert_listed_again(&mut host, query, &[], added);
     }
 }
 
 #[test]
 fn collection_invalidates_a_pending_listing() {
-    for gone in [&["x"][..], &["x", "y"][..]] {
+    for removed in [&["x"][..], &["x", "y"][..]] {
         let mut host = host_with_staged(&["a", "x", "y"]);
-        let query = listing(&request_staging(&mut host, &[])).expect("the host should list the store");
-        for id in gone {
+        let query = list_ticket(&request_staging(&mut host, &[])).expect("the host should list the store");
+        for id in removed {
             host.calls.collect.schedule(Timestamp(3));
             let effects = host.handle(Event::DeadlinePassed, Timestamp(3));
-            let ticket = collecting(&effects).expect("the host should collect");
+            let ticket = collect_ticket(&effects).expect("the host should collect");
             let result = Ok(vec![release(id).id]);
             let _ = host.handle(Event::Collected { ticket, result }, Timestamp(4));
         }
-        let left: Vec<&str> = ["a", "x", "y"].into_iter().filter(|id| !gone.contains(id)).collect();
-        assert_listed_again(&mut host, query, &["a", "x", "y"], &left);
+        let remaining: Vec<&str> = ["a", "x", "y"].into_iter().filter(|id| !removed.contains(id)).collect();
+        assert_listed_again(&mut host, query, &["a", "x", "y"], &remaining);
     }
 }
 
@@ -108,11 +114,11 @@ fn new_signature_skips_the_backoff() {
         let signatures = [(release("x").id, vec![signature; count])].into();
         let assignment =
             Box::new(ServiceAssignment { stage: vec![release("x")], signatures, ..idle_assignment(None) });
-        staging(&host.handle(Event::Assigned { revision: Revision(1), assignment }, Timestamp(2)))
+        stage_ticket(&host.handle(Event::Assigned { revision: Revision(1), assignment }, Timestamp(2)))
     };
     let fail_staging = |host: &mut Host, ticket| {
         let result = Err(ObservedFault { kind: FaultKind::Permanent, text: "too few".into() });
-        staging(&host.handle(Event::StageEnded { ticket, result }, Timestamp(2)))
+        stage_ticket(&host.handle(Event::StageEnded { ticket, result }, Timestamp(2)))
     };
     let host = &mut host_with_staged(&[]);
     let first = assign_signatures(host, 1).unwrap();

@@ -1,4 +1,4 @@
-//! The `waits_for` and `trouble` texts of the status report.
+//! The texts of the status report: what the host waits for, and its current error.
 
 use super::{
     process::{Behaviour, HEALTHY},
@@ -20,7 +20,8 @@ fn waits_for(world: &World) -> String {
 
 #[test]
 fn failing_and_unrunnable_probes_differ_in_status() {
-    let mut world = run_to(PROBE_ONLY, PhaseKind::Probing, Behaviour { healthy: Some(secs(50)), ..HEALTHY });
+    let mut world =
+        run_to(PROBE_ONLY, PhaseKind::Probing, Behaviour { healthy_after: Some(secs(50)), ..HEALTHY });
     world.run(secs(10));
     assert_eq!(waits_for(&world), "the probe to pass, up to 50s left");
     world.keeper_is_unresponsive = true;
@@ -43,19 +44,19 @@ fn elapsed_soak_waits_for_the_probe() {
     let mut world = run_to(PROBE_ONLY, PhaseKind::Soaking, HEALTHY);
     // The next probe is due shortly after the end of the soak.
     world.run(Duration::from_millis(3_900));
-    world.set_behaviour("b", Behaviour { healthy: None, ..HEALTHY });
+    world.set_behaviour("b", Behaviour { healthy_after: None, ..HEALTHY });
     assert!(world.run_until(secs(2), |world| world.host.has_soaked(world.now)), "{}", waits_for(&world));
     assert_eq!(waits_for(&world), "the probe to pass");
 }
 
 #[test]
-fn trouble_is_set_for_outages_but_not_idle_hosts() {
+fn status_shows_an_error_for_outages_but_not_idle_hosts() {
     let mut world = serving(WITH_BALANCER, None);
     world.run(secs(30));
-    assert_eq!(world.host.sighting(world.now).trouble, None);
+    assert_eq!(world.host.sighting(world.now).problem, None);
     let mut world = serving(WITH_BALANCER, Some("a"));
     world.unhealthy_until = world.now + secs(100);
     assert!(world.run_until(secs(30), |world| world.report_names() == ["out"]), "{:?}", world.report_names());
-    let trouble = world.host.sighting(world.now).trouble;
-    assert_eq!(trouble.as_deref(), Some("the probe passes, but the balancer says unhealthy (timeout)"));
+    let status_error = world.host.sighting(world.now).problem;
+    assert_eq!(status_error.as_deref(), Some("the probe passes, but the balancer says unhealthy (timeout)"));
 }

@@ -17,7 +17,7 @@ fn restarted_agent_finds_the_process_again() {
     let pid = world.host.sighting(world.now).pid;
     world.crash();
     world.run(secs(30));
-    assert_eq!(world.acts, [""; 0]);
+    assert_eq!(world.actions, [""; 0]);
     assert_eq!(world.host.sighting(world.now).pid, pid);
     assert_eq!(world.report_names(), [""; 0], "nothing has changed for the fleet");
 }
@@ -53,10 +53,10 @@ fn return_to_service_survives_an_agent_crash() {
     let mut world = serving(WITH_BALANCER, Some("a"));
     world.registration = Registration::Absent;
     world.reboot();
-    assert!(world.run_until(secs(10), |world| world.acts == ["start a"]));
+    assert!(world.run_until(secs(10), |world| world.actions == ["start a"]));
     world.crash();
     world.run(secs(20));
-    assert_eq!(world.acts, ["start a", "join"]);
+    assert_eq!(world.actions, ["start a", "join"]);
     assert_eq!(world.host.sighting(world.now).availability, Availability::In);
 }
 
@@ -90,7 +90,7 @@ fn flapping_reports_coalesce_during_a_partition() {
 fn three_failed_probes_put_a_host_out() {
     let mut world = serving(WITH_BALANCER, Some("a"));
     world.run(secs(5));
-    world.set_behaviour("a", Behaviour { healthy: None, ..HEALTHY });
+    world.set_behaviour("a", Behaviour { healthy_after: None, ..HEALTHY });
     world.run(secs(20));
     assert_eq!(world.report_names(), ["out"]);
     world.set_behaviour("a", HEALTHY);
@@ -99,20 +99,20 @@ fn three_failed_probes_put_a_host_out() {
 }
 
 #[test]
-fn slow_restart_after_a_freeze_is_not_blamed() {
+fn slow_restart_after_a_stall_is_not_blamed() {
     let mut world = serving(WITH_BALANCER, Some("a"));
-    world.set_behaviour("a", Behaviour { healthy: Some(secs(100)), ..HEALTHY });
-    world.freeze(secs(30), secs(0));
-    // The process did not survive the freeze, and its replacement becomes healthy only after the grace period.
+    world.set_behaviour("a", Behaviour { healthy_after: Some(secs(100)), ..HEALTHY });
+    world.stall(secs(30), secs(0));
+    // The process did not survive the stall, and its replacement becomes healthy only after the grace period.
     world.process = Process::Stopped;
     world.notify();
     world.run(secs(90));
-    assert_eq!(world.acts, ["start a"]);
+    assert_eq!(world.actions, ["start a"]);
     let causes = world.reports.iter().filter_map(|report| match report {
         Report::Availability { availability: Availability::Out, cause, .. } => Some(*cause),
         _ => None,
     });
-    assert_eq!(causes.collect::<Vec<_>>(), [Cause::Surroundings], "{:?}", world.report_names());
+    assert_eq!(causes.collect::<Vec<_>>(), [Cause::Infrastructure], "{:?}", world.report_names());
     world.run(secs(60));
     assert_eq!(world.report_names(), ["out", "in"]);
 }
@@ -125,7 +125,7 @@ fn probe_of_the_previous_process_is_ignored() {
         world.run(Duration::from_millis(after));
         world.process = Process::Stopped;
         world.notify();
-        assert!(world.run_until(secs(10), |world| world.acts == ["start a"]), "{:?}", world.acts);
+        assert!(world.run_until(secs(10), |world| world.actions == ["start a"]), "{:?}", world.actions);
         world.run(Duration::from_millis(270));
         let probe = world.host.sighting(world.now).health.probe;
         assert!(!world.is_healthy() && probe.is_none_or(|probe| !probe.passed), "{after} ms");
@@ -139,9 +139,9 @@ fn external_deregistration_is_reported_not_undone() {
     world.registration = Registration::Absent;
     world.run(secs(60));
     assert_eq!(world.report_names(), ["out"]);
-    assert_eq!(world.acts, [""; 0]);
+    assert_eq!(world.actions, [""; 0]);
     let Report::Availability { cause, .. } = &world.reports[0] else { panic!("{:?}", world.reports) };
-    assert_eq!(*cause, Cause::Surroundings);
+    assert_eq!(*cause, Cause::Infrastructure);
 }
 
 #[test]
@@ -212,7 +212,7 @@ fn used_grant_is_ignored() {
     let mut world = serving(WITH_BALANCER, Some("a"));
     world.grant(grant(1, Some("a"), Some("b")));
     world.run(secs(20));
-    assert_eq!(world.acts, [""; 0]);
+    assert_eq!(world.actions, [""; 0]);
 }
 
 #[test]
@@ -222,7 +222,7 @@ fn stale_observation_is_dropped() {
     world.run(secs(5));
     world.clear_history();
     let old = Observation {
-        change: 0,
+        change_count: 0,
         process: Process::Stopped,
         migration: None,
         fence: None,
@@ -231,7 +231,7 @@ fn stale_observation_is_dropped() {
     };
     world.send_after(1, Event::ProcessChanged(old));
     world.run(secs(5));
-    assert_eq!((world.report_names(), world.acts.clone()), (vec![], vec![]));
+    assert_eq!((world.report_names(), world.actions.clone()), (vec![], vec![]));
 }
 
 #[test]
@@ -241,7 +241,7 @@ fn releases_are_staged_in_turn_and_retried() {
     world.assignment.stage = vec![release("x"), release("y")];
     world.assign();
     world.run(secs(30));
-    assert_eq!(world.acts, ["stage x", "stage y", "stage x", "stage y"]);
+    assert_eq!(world.actions, ["stage x", "stage y", "stage x", "stage y"]);
     assert_eq!(world.report_count("staged x") + world.report_count("staged y"), 2);
     assert_eq!(world.report_count("not staged x") + world.report_count("not staged y"), 2);
 }
@@ -252,7 +252,7 @@ fn staged_release_is_reported_without_a_fetch() {
     world.assignment.stage = vec![release("c")];
     world.assign();
     world.run(secs(5));
-    assert_eq!((world.report_names(), world.acts.clone()), (vec!["staged c".to_owned()], vec![]));
+    assert_eq!((world.report_names(), world.actions.clone()), (vec!["staged c".to_owned()], vec![]));
 }
 
 #[test]
@@ -282,7 +282,7 @@ fn change_result_is_resent_after_a_recovery() {
             Some(expected),
             "granted to go to {to}, serves a"
         );
-        assert_eq!(world.acts, [""; 0], "nothing is done under a grant that was used up");
+        assert_eq!(world.actions, [""; 0], "nothing is done under a grant that was used up");
     }
 }
 
@@ -307,7 +307,7 @@ fn lost_release_is_reported_and_refetched() {
         "{:?}",
         world.report_names()
     );
-    assert!(world.run_until(secs(2), |world| world.acts == ["stage b"]), "and it is fetched again");
+    assert!(world.run_until(secs(2), |world| world.actions == ["stage b"]), "b should be fetched again");
 }
 
 #[test]
@@ -324,5 +324,5 @@ fn grant_for_a_lost_release_is_abandoned() {
         "{:?}",
         world.report_names()
     );
-    assert!(!world.acts.contains(&"leave".to_owned()), "{:?}", world.acts);
+    assert!(!world.actions.contains(&"leave".to_owned()), "{:?}", world.actions);
 }

@@ -10,23 +10,23 @@ use crate::host::{Denied, FaultKind, ObservedFault, Phase, Process};
 const STUCK_REASON: &str = "run a: no such file";
 
 /// A host that failed to start `a` in a rollback, and keeps retrying.
-fn stuck(setup: Setup, a: Behaviour) -> World {
-    stuck_with_errors(setup, a, vec![])
+fn stuck(setup: Setup, behaviour: Behaviour) -> World {
+    stuck_with_errors(setup, behaviour, vec![])
 }
 
 /// Like `stuck`, but the next attempts also fail, with the given errors.
-fn stuck_with_errors(setup: Setup, a: Behaviour, again: Vec<Denied>) -> World {
+fn stuck_with_errors(setup: Setup, behaviour: Behaviour, later_errors: Vec<Denied>) -> World {
     let mut world = serving(setup, Some("a"));
-    world.set_behaviour("a", a);
+    world.set_behaviour("a", behaviour);
     world.set_behaviour(
         "b",
-        Behaviour { exits: Some((Duration::from_millis(100), 7)), healthy: None, ..HEALTHY },
+        Behaviour { exits_after: Some((Duration::from_millis(100), 7)), healthy_after: None, ..HEALTHY },
     );
     world.change(Some("a"), Some("b"));
-    let started = |world: &World| world.acts.iter().any(|act| act == "start b");
-    assert!(world.run_until(secs(60), started), "{:?}", world.acts);
+    let started = |world: &World| world.actions.iter().any(|action| action == "start b");
+    assert!(world.run_until(secs(60), started), "{:?}", world.actions);
     let first = Denied::Exec { text: STUCK_REASON.into() };
-    world.injected_errors = [first].into_iter().chain(again).map(|error| ("start", error)).collect();
+    world.injected_errors = [first].into_iter().chain(later_errors).map(|error| ("start", error)).collect();
     assert!(
         world.run_until(secs(60), |world| world.report_count("stuck") == 1),
         "{:?}",
@@ -55,22 +55,26 @@ fn waits_for(world: &World) -> String {
 }
 
 fn assert_reverts(world: &mut World, case: &str) {
-    let back = |world: &World| world.report_count("reverted") == 1;
-    assert!(world.run_until(secs(60), back), "{case}: {}", waits_for(world));
+    let has_reverted = |world: &World| world.report_count("reverted") == 1;
+    assert!(world.run_until(secs(60), has_reverted), "{case}: {}", waits_for(world));
     assert_eq!(world.running(), Some("a"), "{case}");
 }
 
 #[test]
 fn stuck_host_waits_for_health_without_a_deadline() {
-    let late = Behaviour { in_service: Some(secs(400)), ..HEALTHY };
-    let slow = Behaviour { healthy: Some(secs(400)), ..HEALTHY };
-    for (case, a, waits) in [
+    let late = Behaviour { in_service_after: Some(secs(400)), ..HEALTHY };
+    let slow = Behaviour { healthy_after: Some(secs(400)), ..HEALTHY };
+    for (case, behaviour, expected) in [
         ("the probe", slow, "the probe to pass"),
         ("the balancer", late, "the balancer to report it in service"),
     ] {
-        let mut world = stuck(WITH_BALANCER, a);
+        let mut world = stuck(WITH_BALANCER, behaviour);
         world.run(secs(300));
-        assert_eq!((stuck_reason(&world), waits_for(&world).as_str()), (Some(STUCK_REASON), waits), "{case}");
+        assert_eq!(
+            (stuck_reason(&world), waits_for(&world).as_str()),
+            (Some(STUCK_REASON), expected),
+            "{case}"
+        );
         let since = world.host.sighting(world.now).since;
         assert!(since >= secs(290), "{case}: the wait was restarted: {since:?}");
         world.run(secs(100));
@@ -86,7 +90,7 @@ fn stuck_host_waits_for_an_unrunnable_probe() {
     assert_eq!((stuck_reason(&world), waits_for(&world).as_str()), (Some(STUCK_REASON), "the probe to pass"));
     assert!(world.host.sighting(world.now).since >= secs(290));
     world.keeper_is_unresponsive = false;
-    assert_reverts(&mut world, "the probe is made again");
+    assert_reverts(&mut world, "the probe can run again");
 }
 
 #[test]
@@ -107,7 +111,7 @@ fn stuck_host_retries_the_start_with_backoff() {
 #[test]
 fn stuck_host_without_fallback_retries_the_stop() {
     let mut world = serving(WITH_BALANCER, Some("a"));
-    world.set_behaviour("b", Behaviour { in_service: None, ..HEALTHY });
+    world.set_behaviour("b", Behaviour { in_service_after: None, ..HEALTHY });
     world.grant(ChangeGrant { fallback: false, ..grant(5, Some("a"), Some("b")) });
     assert!(
         world.run_until(secs(300), |world| world.report_count("stuck") == 1),
@@ -129,10 +133,14 @@ fn stuck_host_without_fallback_retries_the_stop() {
 fn lost_process_restarts_and_keeps_the_stuck_reason() {
     let mut world = stuck_with_errors(WITH_BALANCER, HEALTHY, vec![Denied::Fault(fault())]);
     world.clear_history();
-    assert!(world.run_until(secs(30), |world| world.acts == ["start a"]), "{:?}", world.acts);
+    assert!(world.run_until(secs(30), |world| world.actions == ["start a"]), "{:?}", world.actions);
     world.process = Process::Stopped;
     world.notify();
-    assert!(world.run_until(secs(30), |world| world.acts == ["start a", "start a"]), "{:?}", world.acts);
+    assert!(
+        world.run_until(secs(30), |world| world.actions == ["start a", "start a"]),
+        "{:?}",
+        world.actions
+    );
     assert_eq!(stuck_reason(&world), Some(STUCK_REASON));
     assert_reverts(&mut world, "started twice");
 }
@@ -155,12 +163,12 @@ fn exit_during_soak_returns_to_probing() {
 }
 
 #[test]
-fn stuck_host_keeps_soaking_through_freezes() {
+fn stuck_host_keeps_soaking_through_stalls() {
     let mut world = stuck(NO_CHECKS, HEALTHY);
     let is_soaking = |world: &World| step(world) == Some(crate::host::Step::Soaking);
     assert!(world.run_until(secs(30), is_soaking), "{}", waits_for(&world));
     for _ in 0..30 {
-        world.freeze(secs(10), secs(0));
+        world.stall(secs(10), secs(0));
         world.run(Duration::from_millis(100));
     }
     assert!(
@@ -169,23 +177,23 @@ fn stuck_host_keeps_soaking_through_freezes() {
         waits_for(&world),
         stuck_reason(&world)
     );
-    assert_reverts(&mut world, "frozen again and again");
+    assert_reverts(&mut world, "stalled repeatedly");
 }
 
 #[test]
 fn new_grant_during_a_join_deregisters_first() {
     // The registration was requested but has not taken effect, so the balancer still reports the target as absent.
-    for waits in [0, 200] {
+    for delay_ms in [0, 200] {
         let mut world = stuck(WITH_BALANCER, HEALTHY);
-        let joins = |world: &World| world.acts.last().is_some_and(|act| act == "join");
-        assert!(world.run_until(secs(60), joins), "{:?}", world.acts);
-        world.run(Duration::from_millis(waits));
+        let has_joined = |world: &World| world.actions.last().is_some_and(|action| action == "join");
+        assert!(world.run_until(secs(60), has_joined), "{:?}", world.actions);
+        world.run(Duration::from_millis(delay_ms));
         world.registration = super::balancer::Registration::Absent;
         world.clear_history();
         world.grant(grant(9, Some("a"), Some("c")));
-        let stops = |world: &World| world.acts.iter().any(|act| act == "stop");
-        assert!(world.run_until(secs(60), stops), "{:?}", world.acts);
-        assert_eq!(world.acts, ["leave", "stop"], "after {waits} ms");
+        let has_stopped = |world: &World| world.actions.iter().any(|action| action == "stop");
+        assert!(world.run_until(secs(60), has_stopped), "{:?}", world.actions);
+        assert_eq!(world.actions, ["leave", "stop"], "after {delay_ms} ms");
     }
 }
 
@@ -194,13 +202,13 @@ fn lost_fallback_release_is_refetched() {
     let mut world = serving(WITH_BALANCER, Some("a"));
     world.set_behaviour(
         "b",
-        Behaviour { exits: Some((Duration::from_millis(100), 7)), healthy: None, ..HEALTHY },
+        Behaviour { exits_after: Some((Duration::from_millis(100), 7)), healthy_after: None, ..HEALTHY },
     );
     world.change(Some("a"), Some("b"));
     world.assignment.stage.clear();
     world.assign();
-    let started = |world: &World| world.acts.iter().any(|act| act == "start b");
-    assert!(world.run_until(secs(60), started), "{:?}", world.acts);
+    let started = |world: &World| world.actions.iter().any(|action| action == "start b");
+    assert!(world.run_until(secs(60), started), "{:?}", world.actions);
     world.staged.remove(&release("a").id);
     assert!(
         world.run_until(secs(60), |world| world.report_count("failed") == 1),
@@ -219,6 +227,6 @@ fn lost_fallback_release_is_refetched() {
     world.api_down_until = world.now + secs(600);
     world.staged.clear();
     world.reboot();
-    let back = |world: &World| world.running() == Some("a");
-    assert!(world.run_until(secs(60), back), "after a reboot: {}", waits_for(&world));
+    let has_reverted = |world: &World| world.running() == Some("a");
+    assert!(world.run_until(secs(60), has_reverted), "after a reboot: {}", waits_for(&world));
 }

@@ -9,18 +9,18 @@ use crate::{
     host::Process,
 };
 
-const NEVER_HEALTHY: Behaviour = Behaviour { healthy: None, ..HEALTHY };
+const NEVER_HEALTHY: Behaviour = Behaviour { healthy_after: None, ..HEALTHY };
 
-fn run_to(phase: PhaseKind, b: Behaviour) -> World {
+fn run_to(phase: PhaseKind, behaviour: Behaviour) -> World {
     let mut world = serving(WITH_BALANCER, Some("a"));
-    world.set_behaviour("b", b);
+    world.set_behaviour("b", behaviour);
     world.change(Some("a"), Some("b"));
     let in_phase = |world: &World| world.host.sighting(world.now).phase == phase;
     assert!(world.run_until(secs(300), in_phase), "never reached {phase:?}");
     world
 }
 
-fn failed(world: &World) -> Option<&Failure> {
+fn reported_failure(world: &World) -> Option<&Failure> {
     world.reports.iter().find_map(|report| match report {
         Report::Failed { failure, .. } => Some(failure),
         _ => None,
@@ -28,11 +28,11 @@ fn failed(world: &World) -> Option<&Failure> {
 }
 
 fn assert_infrastructure_failure(world: &mut World, within: Duration, expected_text: &str) {
-    let has_failed = |world: &World| failed(world).is_some();
+    let has_failed = |world: &World| reported_failure(world).is_some();
     let waits_for = |world: &World| world.host.sighting(world.now).waits_for;
     assert!(world.run_until(within, has_failed), "still waiting for {:?}", waits_for(world));
-    let failure = failed(world).unwrap();
-    assert_eq!(failure.cause, Cause::Surroundings, "{}", failure.reason);
+    let failure = reported_failure(world).unwrap();
+    assert_eq!(failure.cause, Cause::Infrastructure, "{}", failure.reason);
     assert!(failure.reason.contains(expected_text), "{}", failure.reason);
 }
 
@@ -70,10 +70,14 @@ fn failed_probe_after_the_deadline_blames_the_release() {
     world.keeper_is_unresponsive = true;
     // The deadline passes, but the outcome needs one more probe.
     world.run(secs(5));
-    assert_eq!(failed(&world), None, "the current health is unknown");
+    assert_eq!(reported_failure(&world), None, "the current health is unknown");
     world.keeper_is_unresponsive = false;
-    assert!(world.run_until(secs(10), |world| failed(world).is_some()), "{:?}", world.report_names());
-    let failure = failed(&world).unwrap();
+    assert!(
+        world.run_until(secs(10), |world| reported_failure(world).is_some()),
+        "{:?}",
+        world.report_names()
+    );
+    let failure = reported_failure(&world).unwrap();
     assert_eq!(failure.cause, Cause::Release, "{}", failure.reason);
     assert!(failure.reason.ends_with("connection refused"), "{}", failure.reason);
 }
@@ -90,7 +94,7 @@ fn stale_probe_failures_do_not_blame_the_release() {
 
 #[test]
 fn passed_probe_after_the_deadline_is_accepted() {
-    let mut world = run_to(PhaseKind::Probing, Behaviour { healthy: Some(secs(59)), ..HEALTHY });
+    let mut world = run_to(PhaseKind::Probing, Behaviour { healthy_after: Some(secs(59)), ..HEALTHY });
     world.run(secs(50));
     world.keeper_is_unresponsive = true;
     world.run(secs(15));
@@ -105,7 +109,7 @@ fn passed_probe_after_the_deadline_is_accepted() {
 #[test]
 fn failing_observe_call_times_out() {
     for phase in [PhaseKind::Probing, PhaseKind::Joining, PhaseKind::Soaking] {
-        let slow = Behaviour { healthy: Some(secs(5)), in_service: Some(secs(5)), ..HEALTHY };
+        let slow = Behaviour { healthy_after: Some(secs(5)), in_service_after: Some(secs(5)), ..HEALTHY };
         let mut world = run_to(phase, slow);
         world.supervisor_is_down = true;
         // The notification may be stale, and the query to confirm it fails.

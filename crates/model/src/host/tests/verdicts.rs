@@ -10,7 +10,7 @@ use crate::{
     host::{Denied, Exit, FaultKind, MigrationProgress, ObservedFault, Process},
 };
 
-const UNHEALTHY: Behaviour = Behaviour { healthy: None, ..HEALTHY };
+const UNHEALTHY: Behaviour = Behaviour { healthy_after: None, ..HEALTHY };
 
 fn is_settled(world: &World) -> bool {
     world.assignment.change.is_none() && world.host.ledger().change.is_none()
@@ -51,9 +51,9 @@ fn probe_failure_during_soak_fails_the_release() {
 
 #[test]
 fn foreign_process_does_not_blame_the_release() {
-    let exited = |id: &str, under| Process::Exited {
+    let exited = |id: &str, process_fence| Process::Exited {
         release: release(id).id,
-        fence: under,
+        fence: process_fence,
         exit: Exit::Code(3),
         restarts: 0,
         note: None,
@@ -69,13 +69,13 @@ fn foreign_process_does_not_blame_the_release() {
     {
         let mut world = run_to(WITH_BALANCER, PhaseKind::Joining);
         world.process = other;
-        world.keep = false;
+        world.keep_running = false;
         world.notify();
         assert!(world.run_until(secs(5), |world| failure(world).is_some()), "{at}: {}", waits_for(&world));
         let failure = failure(&world).unwrap();
         assert_eq!(
             (failure.cause, failure.reason.as_str()),
-            (Cause::Surroundings, "the supervisor no longer runs it")
+            (Cause::Infrastructure, "the supervisor no longer runs it")
         );
     }
 }
@@ -84,7 +84,7 @@ fn foreign_process_does_not_blame_the_release() {
 fn exit_before_the_start_reply_fails_in_starting() {
     let mut world = serving(WITH_BALANCER, Some("a"));
     world.verify_ms = 30;
-    world.set_behaviour("b", Behaviour { exits: Some((Duration::from_millis(5), 7)), ..UNHEALTHY });
+    world.set_behaviour("b", Behaviour { exits_after: Some((Duration::from_millis(5), 7)), ..UNHEALTHY });
     world.change(Some("a"), Some("b"));
     assert!(world.run_until(secs(60), |world| failure(world).is_some()), "{}", waits_for(&world));
     let failed = failure(&world).unwrap();
@@ -101,7 +101,7 @@ fn failing_start_call_times_out() {
     world.change(Some("a"), Some("b"));
     assert!(world.run_until(secs(90), |world| failure(world).is_some()), "{}", waits_for(&world));
     let failed = failure(&world).unwrap();
-    assert_eq!((failed.phase, failed.cause), (PhaseKind::Starting, Cause::Surroundings));
+    assert_eq!((failed.phase, failed.cause), (PhaseKind::Starting, Cause::Infrastructure));
     assert_eq!(failed.reason, "not started within 1m: ask the keeper: no");
 }
 
@@ -123,18 +123,18 @@ fn stuck_without_its_process() -> World {
 fn stuck_host_restarts_a_lost_process() {
     let mut world = stuck_without_its_process();
     assert!(world.run_until(secs(30), is_settled), "{}", waits_for(&world));
-    assert_eq!((world.acts.clone(), world.running()), (vec!["start a".into(), "join".into()], Some("a")));
+    assert_eq!((world.actions.clone(), world.running()), (vec!["start a".into(), "join".into()], Some("a")));
 }
 
 #[test]
 fn stuck_host_restarts_a_process_lost_twice() {
     let mut world = stuck_without_its_process();
-    assert!(world.run_until(secs(30), |world| world.acts == ["start a"]), "{:?}", world.acts);
+    assert!(world.run_until(secs(30), |world| world.actions == ["start a"]), "{:?}", world.actions);
     world.process = Process::Stopped;
     world.notify();
     assert!(world.run_until(secs(30), is_settled), "{}", waits_for(&world));
     assert_eq!(
-        (world.acts.clone(), world.running()),
+        (world.actions.clone(), world.running()),
         (vec!["start a".into(), "start a".into(), "join".into()], Some("a"))
     );
 }
@@ -143,12 +143,12 @@ fn stuck_host_restarts_a_process_lost_twice() {
 fn status_shows_why_the_rollback_failed() {
     let mut world = serving(WITH_BALANCER, Some("a"));
     let change_grant = ChangeGrant { fallback: false, ..grant(5, Some("a"), Some("b")) };
-    world.set_behaviour("b", Behaviour { exits: Some((Duration::from_millis(100), 7)), ..HEALTHY });
+    world.set_behaviour("b", Behaviour { exits_after: Some((Duration::from_millis(100), 7)), ..HEALTHY });
     world.grant(change_grant);
     assert!(world.run_until(secs(60), |world| world.report_count("stuck") == 1));
     world.run(secs(5));
-    let trouble = world.host.sighting(world.now).trouble;
-    assert_eq!(trouble.as_deref(), Some("rollback failed: exited with code 7"));
+    let status_error = world.host.sighting(world.now).problem;
+    assert_eq!(status_error.as_deref(), Some("rollback failed: exited with code 7"));
 }
 
 #[test]
@@ -168,12 +168,14 @@ fn status_shows_the_remaining_soak_time() {
 fn rebooted_host_is_out_until_healthy() {
     for setup in [WITH_BALANCER, PROBE_ONLY] {
         let mut world = serving(setup, Some("a"));
-        world
-            .set_behaviour("a", Behaviour { healthy: Some(secs(30)), in_service: Some(secs(30)), ..HEALTHY });
+        world.set_behaviour(
+            "a",
+            Behaviour { healthy_after: Some(secs(30)), in_service_after: Some(secs(30)), ..HEALTHY },
+        );
         world.run(secs(5));
         world.registration = super::balancer::Registration::Absent;
         world.reboot();
-        let recovery_secs = if setup.headful { 60 } else { 30 };
+        let recovery_secs = if setup.has_balancer { 60 } else { 30 };
         world.run(secs(recovery_secs - 2));
         let sighting = world.host.sighting(world.now);
         assert_eq!(sighting.availability, Availability::Out, "{setup:?}");
@@ -184,38 +186,38 @@ fn rebooted_host_is_out_until_healthy() {
 }
 
 #[test]
-fn freeze_resets_health_readings() {
+fn stall_resets_health_readings() {
     let mut world = serving(WITH_BALANCER, Some("a"));
     world.run(secs(12));
-    assert!(world.host.wait.probe_passes > 0 && world.host.wait.standing_ok);
-    world.freeze(secs(60), secs(0));
+    assert!(world.host.wait.probe_passes > 0 && world.host.wait.health_query_ok);
+    world.stall(secs(60), secs(0));
     world.feed(crate::host::Event::DeadlinePassed);
     let wait = &world.host.wait;
     assert_eq!((wait.probe_passes, wait.probe_failures, wait.readings, wait.not_in_service), (0, 0, 0, 0));
-    assert!(!wait.standing_ok && wait.read_at.is_none() && wait.probed_at.is_none());
+    assert!(!wait.health_query_ok && wait.read_at.is_none() && wait.probed_at.is_none());
 }
 
 #[test]
-fn probe_sent_before_a_freeze_is_ignored() {
+fn probe_sent_before_a_stall_is_ignored() {
     let mut world = serving(WITH_BALANCER, Some("a"));
     assert!(world.run_until(secs(5), |world| world.host.calls.probe.is_in_flight()));
     world.set_behaviour("a", UNHEALTHY);
-    world.freeze(secs(60), secs(0));
+    world.stall(secs(60), secs(0));
     world.run(Duration::from_millis(500));
     assert_eq!(world.host.wait.probe_passes, 0);
     assert_ne!(world.host.wait.probed_at, None, "a new probe ran");
 }
 
-/// The balancer reports the host as unhealthy some time after a freeze. That pauses the soak, but does not fail it.
+/// The balancer reports the host as unhealthy some time after a stall. That pauses the soak, but does not fail it.
 #[test]
-fn soak_pauses_while_unhealthy_after_a_freeze() {
+fn soak_pauses_while_unhealthy_after_a_stall() {
     let mut world = serving(WITH_BALANCER, Some("a"));
     world.assignment.policy.soak = secs(60);
     world.change(Some("a"), Some("b"));
     let is_soaking = |world: &World| world.host.sighting(world.now).phase == PhaseKind::Soaking;
     assert!(world.run_until(secs(60), is_soaking));
     world.run(secs(1));
-    world.freeze(secs(10), secs(0));
+    world.stall(secs(10), secs(0));
     world.run(secs(3));
     world.unhealthy_until = world.now + secs(40);
     world.run(secs(77));
@@ -230,11 +232,11 @@ fn soak_pauses_while_unhealthy_after_a_freeze() {
 }
 
 #[test]
-fn headless_soak_resumes_after_a_freeze() {
+fn headless_soak_resumes_after_a_stall() {
     for setup in [PROBE_ONLY, NO_CHECKS] {
         let mut world = run_to(setup, PhaseKind::Soaking);
         world.run(secs(1));
-        world.freeze(secs(10), secs(0));
+        world.stall(secs(10), secs(0));
         assert!(world.run_until(secs(10), is_settled), "{setup:?}: {}", waits_for(&world));
         assert_eq!((world.report_count("failed"), world.running()), (0, Some("b")), "{setup:?}");
     }
@@ -257,7 +259,7 @@ fn idle_host_wakes_for_retries() {
     world.refuses_start = true;
     world.change(None, Some("b")).run(secs(1));
     world.refuses_start = false;
-    assert!(world.run_until(secs(10), |world| !world.acts.is_empty()), "{:?}", world.report_names());
+    assert!(world.run_until(secs(10), |world| !world.actions.is_empty()), "{:?}", world.report_names());
 }
 
 #[test]
@@ -290,20 +292,20 @@ fn change_collects_only_unneeded_releases() {
 }
 
 #[test]
-fn obeyed_returns_the_newest_incarnation() {
-    let of = |incarnation| Fence { incarnation: Incarnation(incarnation), revision: Revision(1) };
+fn ledger_returns_the_newest_incarnation() {
+    let fence_in = |incarnation| Fence { incarnation: Incarnation(incarnation), revision: Revision(1) };
     let mut ledger = Ledger::default();
-    assert_eq!(ledger.obeyed(), None);
-    ledger.fence = Some(of(2));
-    assert_eq!(ledger.obeyed(), Some(Incarnation(2)));
+    assert_eq!(ledger.newest_incarnation(), None);
+    ledger.fence = Some(fence_in(2));
+    assert_eq!(ledger.newest_incarnation(), Some(Incarnation(2)));
     ledger.migration = Some(crate::host::MigrationEntry {
-        fence: of(4),
+        fence: fence_in(4),
         release: release("b"),
         state: MigrationProgress::Ended,
         elapsed: secs(0),
-        frozen: crate::host::Freezes::default(),
+        stalls: crate::host::Stalls::default(),
     });
-    assert_eq!(ledger.obeyed(), Some(Incarnation(4)));
+    assert_eq!(ledger.newest_incarnation(), Some(Incarnation(4)));
 }
 
 #[test]
@@ -316,15 +318,15 @@ fn two_unhealthy_readings_put_a_host_out() {
 
 #[test]
 fn only_a_lasting_outage_fails_the_soak() {
-    // The outage is too short to be detected as a freeze, and the balancer is slow to report the recovery.
+    // The outage is too short to be detected as a stall, and the balancer is slow to report the recovery.
     for outage_ms in [1_000, 2_500, 4_500] {
         let mut world = run_to(WITH_BALANCER, PhaseKind::Soaking);
         world.run(secs(1));
         world.unhealthy_until = world.now + Duration::from_millis(outage_ms);
-        let started_at = world.unhealthy_until;
+        let recovered_at = world.unhealthy_until;
         assert!(world.run_until(secs(60), is_settled), "{outage_ms} ms: {}", waits_for(&world));
         assert_eq!((world.report_count("changed"), world.report_count("failed")), (1, 0), "{outage_ms} ms");
-        assert!(started_at + secs(2) <= world.now, "{outage_ms} ms: the outage counted as soak");
+        assert!(recovered_at + secs(2) <= world.now, "{outage_ms} ms: the outage counted as soak");
     }
     let mut world = run_to(WITH_BALANCER, PhaseKind::Soaking);
     world.unhealthy_until = world.now + secs(3_600);

@@ -36,8 +36,11 @@ fn boot_waits_for_the_first_observation() {
     let fault = ObservedFault { kind: FaultKind::Transient, text: "reach the keeper: refused".into() };
     let effects = host.handle(Event::Observed { ticket: Ticket(1), result: Err(fault) }, Timestamp(2));
     assert_eq!(effects, []);
-    let trouble = host.sighting(Timestamp(2)).trouble;
-    assert!(trouble.is_some_and(|trouble| trouble.starts_with("reach the keeper: refused; retrying in")));
+    let status_error = host.sighting(Timestamp(2)).problem;
+    assert!(
+        status_error
+            .is_some_and(|status_error| status_error.starts_with("reach the keeper: refused; retrying in"))
+    );
     assert!(host.deadline().is_some_and(|due| due < Timestamp(1_000)), "it is tried again soon");
 }
 
@@ -53,7 +56,7 @@ fn answers_with_old_tickets_are_dropped_in_every_phase() {
             Event::Left { ticket, result: Ok(Some(Duration::from_secs(9))) },
             Event::Joined { ticket, result: Ok(()) },
             Event::Probed { ticket, result: Err(ProbeError::Service("late".into())) },
-            Event::StandingRead {
+            Event::TargetHealthRead {
                 ticket,
                 age: Duration::ZERO,
                 result: Ok(crate::host::TargetHealth::Absent),
@@ -61,7 +64,7 @@ fn answers_with_old_tickets_are_dropped_in_every_phase() {
             Event::TailRead { ticket, result: Ok("late".into()) },
             Event::Stopped { ticket, result: Err(denied()) },
             Event::Started { ticket, result: Err(denied()) },
-            Event::Kept { ticket, result: Err(denied()) },
+            Event::KeepRunningSet { ticket, result: Err(denied()) },
             Event::MigrateCalled { ticket, result: Err(denied()) },
             Event::MigrationStopped { ticket, result: Err(denied()) },
             Event::StageEnded { ticket, result: Ok(()) },
@@ -81,15 +84,15 @@ fn answers_with_old_tickets_are_dropped_in_every_phase() {
 fn every_wait_has_a_reason_and_a_deadline() {
     let mut world = serving(WITH_BALANCER, Some("a"));
     world.change(Some("a"), Some("b"));
-    let mut seen = std::collections::BTreeSet::new();
+    let mut phases = std::collections::BTreeSet::new();
     for _ in 0..2_000 {
         world.run(Duration::from_millis(8));
         if let Some(change) = &world.host.ledger().change {
             let sighting = world.host.sighting(world.now);
             assert!(sighting.waits_for.is_some(), "{}: {sighting:?}", change.phase);
             assert!(world.host.deadline().is_some(), "{} has no deadline", change.phase);
-            seen.insert(sighting.phase);
+            phases.insert(sighting.phase);
         }
     }
-    assert_eq!(seen.len(), 6, "{seen:?}");
+    assert_eq!(phases.len(), 6, "{phases:?}");
 }

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     HostId, ServiceName,
-    fleet::{Act, Command, Declaration, Enrolment, Fleet, Operator, Reply, Report, Request},
+    fleet::{Command, Declaration, Enrolment, Fleet, Mutation, Operator, Reply, Report, Request},
     host::{Answer, Event, Exit, ReportId},
     planner::{self, Sightings},
     time::WallTime,
@@ -31,9 +31,9 @@ fn web() -> ServiceName {
 }
 
 impl RealFleet {
-    fn apply(&mut self, act: Act) -> Reply {
+    fn apply(&mut self, mutation: Mutation) -> Reply {
         self.sequence += 1;
-        let command = Command { proposer: "h1.x".into(), sequence: self.sequence, at: WallTime(0), act };
+        let command = Command { proposer: "h1.x".into(), sequence: self.sequence, at: WallTime(0), mutation };
         self.fleet.apply(Revision(self.sequence), &command)
     }
 }
@@ -41,7 +41,7 @@ impl RealFleet {
 impl World {
     pub(super) fn propose_to_real_fleet(&mut self, id: ReportId, report: Report) {
         let Some(real) = &mut self.fleet else { return };
-        let reply = real.apply(Act::Report { host: h1(), service: web(), report: report.clone() });
+        let reply = real.apply(Mutation::Report { host: h1(), service: web(), report: report.clone() });
         let answer = match reply {
             Reply::Refused(refusal) => {
                 real.refusals.push(format!("{report:?}: {refusal}"));
@@ -58,14 +58,14 @@ impl World {
     fn plan(&mut self) {
         let Some(real) = &mut self.fleet else { return };
         for _ in 0..20 {
-            real.sightings.hear(&h1(), self.now);
+            real.sightings.record_report(&h1(), self.now);
             real.sightings.observe(&real.fleet, self.now);
             let plan = planner::plan(&real.fleet, &real.sightings, self.now);
-            if plan.acts.is_empty() {
+            if plan.mutations.is_empty() {
                 break;
             }
-            for act in plan.acts {
-                real.apply(act);
+            for mutation in plan.mutations {
+                real.apply(mutation);
             }
         }
         if let Some(assignment) = real.fleet.assignment(&h1()).services.remove(&web()) {
@@ -74,17 +74,20 @@ impl World {
         }
     }
 
-    fn ask(&mut self, request: Request) -> Reply {
+    fn submit(&mut self, request: Request) -> Reply {
         let by = Operator::new("test", "test");
-        let reply =
-            self.fleet.as_mut().map(|real| real.apply(Act::Ask { service: web(), by, request })).unwrap();
+        let reply = self
+            .fleet
+            .as_mut()
+            .map(|real| real.apply(Mutation::Request { service: web(), by, request }))
+            .unwrap();
         self.plan();
         reply
     }
 
     /// Pushes the release, and runs its migration and rollout to the end.
     fn push(&mut self, id: &str) {
-        let reply = self.ask(Request::Push {
+        let reply = self.submit(Request::Push {
             release: release(id),
             policy: None,
             provenance: Default::default(),
@@ -92,7 +95,7 @@ impl World {
         });
         assert!(matches!(reply, Reply::Accepted(_)), "{reply:?}");
         let migrate = format!("migrate {id}");
-        assert!(self.run_until(secs(10), |world| world.acts.contains(&migrate)), "{:?}", self.acts);
+        assert!(self.run_until(secs(10), |world| world.actions.contains(&migrate)), "{:?}", self.actions);
         self.run(secs(2));
         self.end_migration(Exit::Code(0));
         for _ in 0..200 {
@@ -133,13 +136,13 @@ fn with_real_fleet(setup: Setup) -> World {
         zone: None,
         declares,
         level: 1,
-        obeyed: None,
+        ledger_incarnation: None,
         migrated: Default::default(),
         migrated_before: Default::default(),
         holdings: Default::default(),
         system: None,
     };
-    let reply = real.apply(Act::Enrol(enrolment));
+    let reply = real.apply(Mutation::Enrol(enrolment));
     assert_eq!(reply, Reply::Done);
     world.fleet = Some(Box::new(real));
     world.boot();
@@ -164,9 +167,9 @@ fn consecutive_pushes_complete() {
 #[test]
 fn host_and_fleet_agree_after_a_rollback() {
     for behaviour in [
-        Behaviour { in_service: None, ..HEALTHY },
-        Behaviour { healthy: None, ..HEALTHY },
-        Behaviour { exits: Some((Duration::from_millis(100), 3)), ..HEALTHY },
+        Behaviour { in_service_after: None, ..HEALTHY },
+        Behaviour { healthy_after: None, ..HEALTHY },
+        Behaviour { exits_after: Some((Duration::from_millis(100), 3)), ..HEALTHY },
     ] {
         let mut world = with_real_fleet(WITH_BALANCER);
         world.push("a");
@@ -185,24 +188,24 @@ fn drained_host_recovers_from_a_broken_slot() {
     // The maintenance continues: the host gets a new slot, and is admitted normally.
     let mut world = with_real_fleet(WITH_BALANCER);
     world.push("a");
-    world.ask(Request::Drain { host: h1() });
+    world.submit(Request::Drain { host: h1() });
     world.run(secs(30));
     world.clear_history();
-    world.ask(Request::BreakSlot { host: h1() });
+    world.submit(Request::BreakSlot { host: h1() });
     world.run(secs(30));
-    assert_eq!(world.running(), None, "it stays out: {:?}", world.acts);
+    assert_eq!(world.running(), None, "it stays out: {:?}", world.actions);
     let change = world.assignment.change.clone().expect("the host should get a new slot");
     assert_eq!((change.phase, change.park), (PhaseKind::Parked, true));
-    world.ask(Request::Admit { host: h1() });
+    world.submit(Request::Admit { host: h1() });
     assert!(world.run_until(secs(60), |world| world.assignment.availability == Availability::In));
     assert_eq!(world.refusals(), [""; 0]);
 
     // The maintenance ends before the host sees a new slot: the host returns to service by itself.
-    world.ask(Request::Drain { host: h1() });
+    world.submit(Request::Drain { host: h1() });
     world.run(secs(30));
     world.partitioned = true;
-    world.ask(Request::BreakSlot { host: h1() });
-    world.ask(Request::Admit { host: h1() });
+    world.submit(Request::BreakSlot { host: h1() });
+    world.submit(Request::Admit { host: h1() });
     world.partitioned = false;
     assert_eq!(world.assignment.change, None);
     world.assign();
@@ -220,13 +223,13 @@ fn lost_release_is_reported_and_restaged() {
     world.staged.clear();
     world.stage_faults = 1;
     world.crash();
-    let known = |world: &World| world.assignment.staged.contains(&release("a").id);
+    let is_staged = |world: &World| world.assignment.staged.contains(&release("a").id);
     assert!(
-        world.run_until(secs(20), |world| !known(world)),
+        world.run_until(secs(20), |world| !is_staged(world)),
         "the loss was not reported: {:?}",
         world.report_names()
     );
-    assert!(world.run_until(secs(60), known), "not staged again: {:?}", world.report_names());
+    assert!(world.run_until(secs(60), is_staged), "not staged again: {:?}", world.report_names());
     assert_eq!(world.report_names().last().map(String::as_str), Some("staged a"));
     assert_eq!(world.report_count("not staged a"), 2, "one for the loss, one for the failed fetch");
     assert_eq!(world.running(), Some("a"), "the process keeps running");
@@ -238,19 +241,19 @@ fn drain_admit_and_restart_complete() {
     let mut world = with_real_fleet(WITH_BALANCER);
     world.push("a");
     world.clear_history();
-    world.ask(Request::Drain { host: h1() });
+    world.submit(Request::Drain { host: h1() });
     world.run(secs(30));
-    assert_eq!(world.acts, ["leave", "stop"]);
-    world.ask(Request::Admit { host: h1() });
+    assert_eq!(world.actions, ["leave", "stop"]);
+    world.submit(Request::Admit { host: h1() });
     world.run(secs(60));
-    assert_eq!(world.acts, ["leave", "stop", "start a", "join"]);
+    assert_eq!(world.actions, ["leave", "stop", "start a", "join"]);
     world.clear_history();
-    world.ask(Request::Restart);
+    world.submit(Request::Restart);
     for _ in 0..60 {
         world.run(secs(1));
         world.plan();
     }
-    assert_eq!(world.acts, ["leave", "stop", "start a", "join"]);
+    assert_eq!(world.actions, ["leave", "stop", "start a", "join"]);
     assert_eq!(world.refusals(), [""; 0]);
     assert_eq!(world.assignment.availability, Availability::In);
 }

@@ -15,6 +15,7 @@ use crate::{
 };
 
 pub(super) enum Scheduled {
+    /// An event for the host machine, with the `agent_run` that it is addressed to.
     ToHost(u64, Box<Event>),
     Exit(u32),
     Restart(u32),
@@ -28,8 +29,10 @@ pub(super) struct World {
     pub(super) revision: u64,
     pub(super) setup: Setup,
     pub(super) queue: BTreeMap<(Timestamp, u64), Scheduled>,
+    /// Orders the entries of `queue` that are due at the same time.
     pub(super) counter: u64,
-    pub(super) agent: u64,
+    /// Counts agent restarts. Events for an earlier run are dropped.
+    pub(super) agent_run: u64,
     // The supervisor.
     pub(super) process: Process,
     /// Empty unless the service has several instances.
@@ -37,15 +40,15 @@ pub(super) struct World {
     pub(super) started: Timestamp,
     /// The note that the supervisor attaches to an exit.
     pub(super) note: Option<String>,
-    pub(super) keep: bool,
+    pub(super) keep_running: bool,
     /// Probes cannot run, because the keeper does not respond.
     pub(super) keeper_is_unresponsive: bool,
     /// Errors to inject once each, by operation: start, stop, migrate, stop migration.
     pub(super) injected_errors: Vec<(&'static str, Denied)>,
     /// Observe and stop calls fail.
     pub(super) supervisor_is_down: bool,
-    pub(super) newest: Option<Fence>,
-    pub(super) change: u64,
+    pub(super) newest_fence: Option<Fence>,
+    pub(super) change_count: u64,
     pub(super) pid: u32,
     pub(super) migration: Option<(ReleaseId, MigrationRun)>,
     pub(super) behaviours: BTreeMap<String, Behaviour>,
@@ -62,8 +65,8 @@ pub(super) struct World {
     /// The error to return for every deregistration.
     pub(super) leave_fault: Option<FaultKind>,
     /// The `next` release of the last `Leave` effect.
-    pub(super) next: Option<ReleaseId>,
-    /// The balancer reports the target as unhealthy until this time, as after a freeze.
+    pub(super) next_release: Option<ReleaseId>,
+    /// The balancer reports the target as unhealthy until this time, as after a stall.
     pub(super) unhealthy_until: Timestamp,
     /// The target is unused until this time. Health checks begin afterwards.
     pub(super) unused_until: Timestamp,
@@ -71,11 +74,11 @@ pub(super) struct World {
     pub(super) staged: BTreeSet<ReleaseId>,
     pub(super) stage_faults: u32,
     /// The result of prestart checks.
-    pub(super) outlook: PrestartResult,
+    pub(super) obstacles: PrestartResult,
     /// Listing the store fails.
     pub(super) store_is_down: bool,
     /// The number of migrate calls that succeed without starting anything.
-    pub(super) migrations_forgotten: u32,
+    pub(super) ignored_migrations: u32,
     pub(super) partitioned: bool,
     pub(super) fleet_latency: Duration,
     pub(super) probe_ms: u64,
@@ -84,10 +87,10 @@ pub(super) struct World {
     pub(super) verify_ms: u64,
     pub(super) refuses_start: bool,
     // Recorded activity.
-    pub(super) acts: Vec<String>,
+    pub(super) actions: Vec<String>,
     pub(super) reports: Vec<Report>,
     /// The ids of `reports`.
-    pub(super) proposed: Vec<u64>,
+    pub(super) report_ids: Vec<u64>,
     pub(super) logs: Vec<String>,
     pub(super) effects: usize,
     pub(super) crash_at: Option<usize>,
@@ -109,17 +112,17 @@ impl World {
             setup,
             queue: BTreeMap::new(),
             counter: 0,
-            agent: 0,
+            agent_run: 0,
             process: Process::Stopped,
             instances: vec![],
             started: Timestamp(0),
             note: None,
-            keep: false,
+            keep_running: false,
             keeper_is_unresponsive: false,
             injected_errors: vec![],
             supervisor_is_down: false,
-            newest: None,
-            change: 0,
+            newest_fence: None,
+            change_count: 0,
             pid: 10,
             migration: None,
             behaviours: BTreeMap::new(),
@@ -130,23 +133,23 @@ impl World {
             cached_health: None,
             api_down_until: Timestamp(0),
             leave_fault: None,
-            next: None,
+            next_release: None,
             unhealthy_until: Timestamp(0),
             unused_until: Timestamp(0),
             staged,
             stage_faults: 0,
-            outlook: PrestartResult::default(),
+            obstacles: PrestartResult::default(),
             store_is_down: false,
-            migrations_forgotten: 0,
+            ignored_migrations: 0,
             partitioned: false,
             fleet_latency: Duration::from_millis(10),
             probe_ms: 2,
             prestart_check_ms: 5,
             verify_ms: 10,
             refuses_start: false,
-            acts: vec![],
+            actions: vec![],
             reports: vec![],
-            proposed: vec![],
+            report_ids: vec![],
             logs: vec![],
             effects: 0,
             crash_at: None,
@@ -163,7 +166,7 @@ impl World {
 
     /// Kills and restarts the agent. Calls in flight take effect, but their responses are lost.
     pub(super) fn crash(&mut self) {
-        self.agent += 1;
+        self.agent_run += 1;
         self.host = Host::new(self.setup, self.disk.clone());
         self.boot();
     }
@@ -204,15 +207,15 @@ impl World {
     }
 
     pub(super) fn clear_history(&mut self) {
-        self.acts.clear();
+        self.actions.clear();
         self.reports.clear();
         self.effects = 0;
     }
 
     pub(super) fn send_after(&mut self, ms: u64, event: Event) {
         let at = self.now + Duration::from_millis(ms);
-        let agent = self.agent;
-        self.schedule(at, Scheduled::ToHost(agent, Box::new(event)));
+        let agent_run = self.agent_run;
+        self.schedule(at, Scheduled::ToHost(agent_run, Box::new(event)));
     }
 
     pub(super) fn schedule(&mut self, at: Timestamp, scheduled: Scheduled) {
@@ -255,10 +258,10 @@ impl World {
 
     pub(super) fn deliver(&mut self, scheduled: Scheduled) {
         match scheduled {
-            Scheduled::ToHost(agent, event) if agent == self.agent => self.feed(*event),
+            Scheduled::ToHost(agent_run, event) if agent_run == self.agent_run => self.feed(*event),
             Scheduled::ToHost(..) => {}
-            Scheduled::Exit(of) => self.exit_process(of),
-            Scheduled::Restart(of) => self.restart_process(of),
+            Scheduled::Exit(pid) => self.exit_process(pid),
+            Scheduled::Restart(pid) => self.restart_process(pid),
         }
     }
 
@@ -271,7 +274,7 @@ impl World {
             }
             let is_poll = matches!(
                 effect,
-                crate::host::Effect::QueryStanding { .. } | crate::host::Effect::Probe { .. }
+                crate::host::Effect::QueryTargetHealth { .. } | crate::host::Effect::Probe { .. }
             );
             self.effects += usize::from(self.crash_every.is_none() || !is_poll);
             self.perform(effect);
@@ -280,15 +283,15 @@ impl World {
 
     /// The names of the reports, in order.
     pub(super) fn report_names(&self) -> Vec<String> {
-        self.reports.iter().map(name).collect()
+        self.reports.iter().map(report_name).collect()
     }
 
-    pub(super) fn report_count(&self, what: &str) -> usize {
-        self.report_names().iter().filter(|name| *name == what).count()
+    pub(super) fn report_count(&self, expected: &str) -> usize {
+        self.report_names().iter().filter(|name| *name == expected).count()
     }
 }
 
-pub(super) fn name(report: &Report) -> String {
+pub(super) fn report_name(report: &Report) -> String {
     match report {
         Report::Staged { release } => format!("staged {release}"),
         Report::NotStaged { release, .. } => format!("not staged {release}"),
@@ -297,8 +300,8 @@ pub(super) fn name(report: &Report) -> String {
         Report::Removal { .. } => "removal".into(),
         Report::Job(_) => "job".into(),
         Report::Secrets(_) => "secrets".into(),
-        Report::Runs { .. } => "runs".into(),
-        Report::Moved { from, to, .. } => format!("{from} > {to}"),
+        Report::CurrentRelease { .. } => "runs".into(),
+        Report::PhaseChanged { from, to, .. } => format!("{from} > {to}"),
         Report::Failed { .. } => "failed".into(),
         Report::Changed { .. } | Report::HandedOff { .. } => "changed".into(),
         Report::Reverted { .. } => "reverted".into(),

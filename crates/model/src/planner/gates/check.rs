@@ -24,7 +24,7 @@ pub(in crate::planner) struct GateCheck<'a> {
     pub(super) now: Timestamp,
 }
 
-pub(super) fn frozen(freeze: &Freeze) -> GateWait {
+pub(super) fn freeze_wait(freeze: &Freeze) -> GateWait {
     GateWait::Frozen { by: freeze.by.attribution(), reason: freeze.by.reason.clone() }
 }
 
@@ -52,8 +52,13 @@ impl<'a> GateCheck<'a> {
     pub(super) fn waits(&self, advance: Advance) -> Vec<Wait> {
         let conditions = self.view().conditions(self.rollout, advance);
         let approvals = conditions.unapproved.iter().map(|gate| self.approval_wait(gate));
-        let mut waits: Vec<Wait> =
-            conditions.freeze.map(frozen).into_iter().chain(approvals).map(|wait| (wait, None)).collect();
+        let mut waits: Vec<Wait> = conditions
+            .freeze
+            .map(freeze_wait)
+            .into_iter()
+            .chain(approvals)
+            .map(|wait| (wait, None))
+            .collect();
         waits.extend(conditions.windows.iter().filter_map(|gate| self.readings.window_wait(gate, self.now)));
         if conditions.needs_quiet {
             waits.extend(
@@ -63,7 +68,7 @@ impl<'a> GateCheck<'a> {
         waits
     }
 
-    /// The reasons for which the rollout or one of its companions cannot take its next step.
+    /// The reasons why this rollout, or another that stops and migrates together with it, cannot take its next step.
     pub(in crate::planner) fn current_waits(&self) -> Vec<GateWait> {
         if self.fleet.freeze.is_none() && !self.fleet.services.values().any(|it| it.policy.is_gated()) {
             return Vec::new();
@@ -90,7 +95,7 @@ impl<'a> GateCheck<'a> {
         if self.rollout.has_opened(&definition.name) {
             return None;
         }
-        let Some(query) = AlarmQuery::of(self.fleet, self.rollout, definition) else {
+        let Some(query) = AlarmQuery::for_rollout(self.fleet, self.rollout, definition) else {
             return self.comparison_wait(definition, advance).map(|wait| (wait, None));
         };
         if self.readings.is_preview {
@@ -105,7 +110,7 @@ impl<'a> GateCheck<'a> {
             _ if streak.expires <= self.now => {
                 GateWait::Unknown { alarm, reason: "its last reading is too old".into(), is_lasting: true }
             }
-            // Another release may not have the metric.
+            // The queried hosts still run an earlier release, which may not export the metric, so do not wait.
             AlarmReading::Unknown { .. }
                 if reads_other_release(self.rollout, definition) && !streak.has_fired =>
             {
@@ -120,8 +125,8 @@ impl<'a> GateCheck<'a> {
                 GateWait::Unknown { alarm, reason: reason.clone(), is_lasting }
             }
             AlarmReading::Firing => {
-                let then = self.rollout.gating.armed.contains(&alarm).then_some(definition.then);
-                GateWait::Firing { alarm, then, is_lasting }
+                let action = self.rollout.gating.armed.contains(&alarm).then_some(definition.then);
+                GateWait::Firing { alarm, then: action, is_lasting }
             }
             AlarmReading::Quiet => {
                 let left = self.watch_left(&query, streak, advance)?;
@@ -131,16 +136,16 @@ impl<'a> GateCheck<'a> {
         Some((wait, None))
     }
 
-    /// The wait for an alarm whose query has no hosts to compare. It applies after the canary, unless the alarm has
-    /// already allowed a later wave to start.
+    /// The wait for an alarm that cannot be queried, because there are no changed or no unchanged hosts to compare.
+    /// The rollout waits only after the canary, and only if this alarm has never yet allowed a later wave to start.
     pub(super) fn comparison_wait(&self, alarm: &Alarm, advance: Advance) -> Option<GateWait> {
         let rollout = self.rollout;
         let was_read = rollout.gating.compared.contains(&alarm.name);
         if was_read || !rollout.is_proven() || matches!(advance, Advance::Start | Advance::Turn) {
             return None;
         }
-        let may_serve_soon = self.fleet.declaring(&rollout.service).any(|(host, here)| {
-            here.change.is_some()
+        let may_serve_soon = self.fleet.hosts_declaring(&rollout.service).any(|(host, host_service)| {
+            host_service.change.is_some()
                 && rollout.parts.get(host).is_some_and(|part| part.state == PartState::Pending)
         });
         Some(GateWait::Unknown {
@@ -168,9 +173,10 @@ impl<'a> GateCheck<'a> {
 
 impl Readings {
     pub(super) fn window_wait(&self, gate: &Gate, now: Timestamp) -> Option<Wait> {
-        let seen = self.windows.get(gate.window.as_ref()?).map(|(reading, at)| (reading, now.since(*at)));
-        let (gate, is_preview) = (gate.name.clone(), self.is_preview);
-        match seen.filter(|(_, age)| is_preview || *age < WINDOW_READING_TTL) {
+        let latest = self.windows.get(gate.window.as_ref()?).map(|(reading, at)| (reading, now.since(*at)));
+        let gate = gate.name.clone();
+        let is_preview = self.is_preview;
+        match latest.filter(|(_, age)| is_preview || *age < WINDOW_READING_TTL) {
             Some((WindowReading::Open { closes_in }, age)) if closes_in.is_none_or(|it| age < it) => None,
             // Timestamps have millisecond resolution.
             Some((WindowReading::Closed { opens_in, opens_at }, age))

@@ -9,7 +9,7 @@ pub use self::{
     readings::{AlarmQuery, AlarmReading, WINDOW_READING_TTL, WindowReading, wanted_alarms, wanted_windows},
     status::{AlarmStatus, GateState, GateStatus, gate_statuses},
 };
-use super::{GateWait, ServicePlanner, Why};
+use super::{GateWait, HoldReason, ServicePlanner};
 use crate::{
     fleet::{Advance, LEVEL_4, Obstacle, Rollout, RolloutPhase, Step},
     policy::GatePoint,
@@ -41,9 +41,9 @@ impl ServicePlanner<'_> {
     fn hold_at_gates(&mut self, rollout: Option<&Rollout>, waits: Vec<check::Wait>) -> bool {
         let is_open = waits.is_empty();
         for (wait, ends_in) in waits {
-            // Readings expire, and the wall clock may jump.
+            // Plan again soon, because window readings expire and the wall clock may jump.
             self.wake_in(WINDOW_READING_TTL / 2);
-            self.hold_until(rollout, Why::Gate { wait }, ends_in);
+            self.hold_until(rollout, HoldReason::Gate { wait }, ends_in);
         }
         is_open
     }
@@ -58,10 +58,9 @@ impl ServicePlanner<'_> {
     pub(super) fn is_held(&self, rollout: &Rollout) -> bool {
         rollout.gating.fired.is_some()
             || !self.gates(rollout).current_waits().is_empty()
-            || self
-                .holds
-                .iter()
-                .any(|(hold, _)| hold.rollout == Some(rollout.id) && matches!(hold.why, Why::Gate { .. }))
+            || self.holds.iter().any(|(hold, _)| {
+                hold.rollout == Some(rollout.id) && matches!(hold.why, HoldReason::Gate { .. })
+            })
     }
 
     /// Whether another service's rollout is held at a gate. Watching a quiet alarm is brief, and does not count.
@@ -71,7 +70,7 @@ impl ServicePlanner<'_> {
         if gates.current_waits().iter().any(is_long) {
             return true;
         }
-        if 0 < rollout.waves || rollout.phase != RolloutPhase::Rolling || !gates.service.policy.is_gated() {
+        if rollout.waves > 0 || rollout.phase != RolloutPhase::Rolling || !gates.service.policy.is_gated() {
             return false;
         }
         // Run the other service's planner, because the hosts of a first wave determine whether the wave gates apply.
@@ -84,7 +83,7 @@ impl ServicePlanner<'_> {
             self.now,
         );
         planner.roll(rollout);
-        planner.holds.iter().any(|(hold, _)| matches!(&hold.why, Why::Gate { wait } if is_long(wait)))
+        planner.holds.iter().any(|(hold, _)| matches!(&hold.why, HoldReason::Gate { wait } if is_long(wait)))
     }
 
     /// Stops the rollout if an armed alarm has fired for long enough. Returns whether it did.
@@ -93,7 +92,7 @@ impl ServicePlanner<'_> {
             return false;
         }
         let fired = self.gates(rollout).waits(Advance::Turn).into_iter().filter_map(|(wait, _)| match wait {
-            GateWait::Firing { alarm, then: Some(then), is_lasting: true } => Some((then, alarm)),
+            GateWait::Firing { alarm, then: Some(action), is_lasting: true } => Some((action, alarm)),
             _ => None,
         });
         // A rollback takes precedence over a halt.
@@ -105,17 +104,18 @@ impl ServicePlanner<'_> {
         true
     }
 
-    /// Whether a first wave that the wave gates hold may pass its start gates now. Its first host then needs no start
-    /// window, so the release must already run on a canary, or a wave gate must have a window of its own.
+    /// Whether to record the start gates as passed while the wave gates still hold the first wave. The first host could
+    /// then change outside the start gates' windows. This is allowed only if the release already runs on a canary, or
+    /// if a wave gate has a window of its own.
     pub(super) fn may_pass_start(&self, rollout: &Rollout) -> bool {
         let has_wave_window =
             self.view.conditions(rollout, Advance::Wave).windows.iter().any(|gate| gate.window.is_some());
         self.view.progress(rollout).next == Advance::Start && (rollout.is_proven() || has_wave_window)
     }
 
-    /// Keeps the log's record of whether the active rollout is held before the first host of a wave.
+    /// Updates the replicated flag that says whether a gate holds the active rollout before the first host of a wave.
     pub(super) fn record_held(&mut self) {
-        let is_idle = LEVEL_4 <= self.fleet.level && self.steps.is_empty();
+        let is_idle = self.fleet.level >= LEVEL_4 && self.steps.is_empty();
         let Some(active) = self
             .service
             .active()
@@ -124,10 +124,11 @@ impl ServicePlanner<'_> {
             return;
         };
         let own = self.holds.iter().filter_map(|(hold, _)| match &hold.why {
-            Why::Gate { wait } if hold.rollout == Some(active.id) => Some(wait.clone()),
+            HoldReason::Gate { wait } if hold.rollout == Some(active.id) => Some(wait.clone()),
             _ => None,
         });
-        // A closed gate has no hold yet while hosts fetch the release.
+        // While hosts are still fetching the release, a closed start gate produces no hold, so evaluate those gates
+        // here.
         let starting =
             self.view.companions(active).into_iter().filter(|member| {
                 self.view.is_gated(member) && self.view.progress(member).next == Advance::Start
@@ -138,7 +139,7 @@ impl ServicePlanner<'_> {
             .chain(own)
             .collect();
         let is_held = waits.iter().any(|wait| !matches!(wait, GateWait::Watching { .. }));
-        // A new leader has yet to read the alarms.
+        // `Watching` alone is inconclusive: a new leader may simply not have read the alarms yet.
         let is_certain = is_held || waits.is_empty();
         if is_certain && is_held != active.gating.is_held {
             self.steps.push(Step::SetHeld { rollout: active.id, is_held });
@@ -150,17 +151,17 @@ impl ServicePlanner<'_> {
         let Some(freeze) = rollout.and_then(|rollout| self.view.migration_freeze(rollout)) else {
             return false;
         };
-        self.hold(rollout, Why::Gate { wait: check::frozen(freeze) });
+        self.hold(rollout, HoldReason::Gate { wait: check::freeze_wait(freeze) });
         true
     }
 
-    /// Whether a freeze blocks the contract, or a start window of a service on its database. If so, records the holds.
-    /// An operator's request needs no window.
+    /// Whether `bin/contract` is blocked by a freeze, or by a closed start window of any service that shares the
+    /// database. If so, records the holds. Windows do not apply to a contract that an operator has requested.
     pub(super) fn is_contract_held(&mut self) -> bool {
         let is_timed = self.service.contract.as_ref().is_some_and(|contract| !contract.requested);
         let gates = self
             .view
-            .sharing()
+            .database_services()
             .flat_map(|(_, service)| &service.policy.gates)
             .filter(|gate| is_timed && gate.at == GatePoint::Start);
         let windows = gates.filter_map(|gate| self.sightings.readings.window_wait(gate, self.now)).map(
@@ -169,8 +170,13 @@ impl ServicePlanner<'_> {
                 other => (other, ends_in),
             },
         );
-        let waits: Vec<_> =
-            self.fleet.freeze.iter().map(|freeze| (check::frozen(freeze), None)).chain(windows).collect();
+        let waits: Vec<_> = self
+            .fleet
+            .freeze
+            .iter()
+            .map(|freeze| (check::freeze_wait(freeze), None))
+            .chain(windows)
+            .collect();
         !self.hold_at_gates(None, waits)
     }
 }

@@ -1,4 +1,5 @@
-//! The leader's readings of windows and alarms. They are not replicated, so a new leader restarts each alarm's watch.
+//! The leader's readings of time windows and alarms. They are not replicated, so a new leader measures from zero how
+//! long each alarm has been quiet or firing.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,8 +16,8 @@ use crate::{
 /// How long a window reading stays valid. Limited because the wall clock may jump.
 pub const WINDOW_READING_TTL: Duration = Duration::from_secs(120);
 
-/// An alarm is flapping once its streak has been interrupted this many times, over at least this multiple of `lasting`,
-/// without a quiet period of `lasting`.
+/// An alarm is flapping if its [`Streak`] was interrupted this many times, the first interruption lies at least this
+/// multiple of `Alarm::lasting` in the past, and the alarm has not stayed quiet for `Alarm::lasting` since then.
 const FLAPPING_THRESHOLD: u32 = 3;
 
 /// The state of a time window by the leader's clock.
@@ -52,7 +53,8 @@ pub struct AlarmQuery {
     pub service: ServiceName,
     pub rollout: RolloutId,
     pub alarm: Alarm,
-    /// The hosts that have soaked on the release, or on one that it superseded. Before the first host, all hosts in service.
+    /// The hosts that have soaked on the rollout's release, or on a release that it superseded. Until the rollout has
+    /// changed its first host, these are all hosts in service.
     pub changed: Vec<HostId>,
     /// The pending hosts that still serve a completed release.
     pub unchanged: Vec<HostId>,
@@ -60,25 +62,33 @@ pub struct AlarmQuery {
 
 impl AlarmQuery {
     /// `None` if the query needs a group of hosts that is empty.
-    pub(super) fn of(fleet: &Fleet, rollout: &Rollout, alarm: &Alarm) -> Option<Self> {
-        let (mut changed, mut unchanged) = (Vec::new(), Vec::new());
+    pub(super) fn for_rollout(fleet: &Fleet, rollout: &Rollout, alarm: &Alarm) -> Option<Self> {
+        let mut changed = Vec::new();
+        let mut unchanged = Vec::new();
         let is_armed = rollout.gating.armed.contains(&alarm.name);
-        // Before the first host, `$changed` is the old release, to detect an alarm that is already firing.
-        let (service, is_baseline) = (
-            &fleet.services[&rollout.service],
-            reads_other_release(rollout, alarm) && rollout.has_changed_no_host() && !is_armed,
-        );
-        let is_earlier_canary = |here: &HostService| {
-            is_armed && LEVEL_4 <= fleet.level && !service.mixed && !here.is_out() && service.is_exposed(here)
+        // Until the first host changes, `$changed` stands for the hosts on the old release. This detects an alarm that
+        // was already firing before the rollout.
+        let service = &fleet.services[&rollout.service];
+        let is_baseline = reads_other_release(rollout, alarm) && rollout.has_changed_no_host() && !is_armed;
+        let is_earlier_canary = |host_service: &HostService| {
+            is_armed
+                && fleet.level >= LEVEL_4
+                && !service.mixed
+                && !host_service.is_out()
+                && service.runs_unapproved(host_service)
         };
-        for (host, here) in fleet.declaring(&rollout.service) {
+        for (host, host_service) in fleet.hosts_declaring(&rollout.service) {
             match rollout.parts.get(host).map(|part| part.state) {
                 Some(PartState::Changed) => changed.push(host.clone()),
-                Some(PartState::Pending) if is_baseline && !here.is_out() => changed.push(host.clone()),
-                Some(PartState::Pending | PartState::Failed) if is_earlier_canary(here) => {
+                Some(PartState::Pending) if is_baseline && !host_service.is_out() => {
                     changed.push(host.clone());
                 }
-                Some(PartState::Pending) if service.is_comparable(here) => unchanged.push(host.clone()),
+                Some(PartState::Pending | PartState::Failed) if is_earlier_canary(host_service) => {
+                    changed.push(host.clone());
+                }
+                Some(PartState::Pending) if service.is_comparable(host_service) => {
+                    unchanged.push(host.clone());
+                }
                 _ => (),
             }
         }
@@ -123,7 +133,7 @@ pub fn wanted_alarms(fleet: &Fleet) -> Vec<AlarmQuery> {
             [service.active(), service.next()].into_iter().flatten().filter(|it| !service.is_exempt(it))
         {
             let alarms = service.policy.alarms.iter().filter(|alarm| !rollout.has_opened(&alarm.name));
-            queries.extend(alarms.filter_map(|alarm| AlarmQuery::of(fleet, rollout, alarm)));
+            queries.extend(alarms.filter_map(|alarm| AlarmQuery::for_rollout(fleet, rollout, alarm)));
         }
     }
     queries
@@ -141,7 +151,8 @@ pub(super) struct Streak {
     pub(super) expires: Timestamp,
     /// Whether any reading for this rollout was firing.
     pub(super) has_fired: bool,
-    /// The time of the first break between streaks, and their number, since the alarm was last quiet for `lasting`.
+    /// When a streak was first interrupted, and the number of interruptions. Reset once the alarm has stayed quiet for
+    /// `Alarm::lasting`.
     breaks: Option<(Timestamp, u32)>,
 }
 
@@ -149,7 +160,7 @@ impl Streak {
     pub(super) fn is_flapping(&self) -> bool {
         let limit = self.query.alarm.lasting.saturating_mul(FLAPPING_THRESHOLD);
         self.breaks
-            .is_some_and(|(since, count)| FLAPPING_THRESHOLD <= count && limit <= self.last.since(since))
+            .is_some_and(|(since, count)| count >= FLAPPING_THRESHOLD && limit <= self.last.since(since))
     }
 }
 
@@ -175,7 +186,8 @@ impl Readings {
 
     /// Records which waves have soaked, and drops readings that are no longer needed.
     pub(in crate::planner) fn observe(&mut self, fleet: &Fleet, now: Timestamp) {
-        let (windows, alarms) = (wanted_windows(fleet), wanted_alarms(fleet));
+        let windows = wanted_windows(fleet);
+        let alarms = wanted_alarms(fleet);
         self.windows.retain(|window, _| windows.contains(window));
         self.alarms.retain(|streak| alarms.iter().any(|query| query.is_same_alarm(&streak.query)));
         let watched =
@@ -201,20 +213,21 @@ impl Sightings {
         asked_at: Timestamp,
         valid_for: Duration,
     ) {
-        let before = self.readings.streak(query);
-        if before.is_some_and(|before| asked_at < before.last) {
+        let previous = self.readings.streak(query);
+        if previous.is_some_and(|previous| asked_at < previous.last) {
             return;
         }
-        let continues = |before: &&Streak| {
-            asked_at <= before.expires
-                && std::mem::discriminant(&before.reading) == std::mem::discriminant(&reading)
+        let continues = |previous: &&Streak| {
+            asked_at <= previous.expires
+                && std::mem::discriminant(&previous.reading) == std::mem::discriminant(&reading)
         };
-        let first = before.filter(continues).map_or(asked_at, |before| before.first);
-        let has_fired = reading == AlarmReading::Firing || before.is_some_and(|before| before.has_fired);
+        let first = previous.filter(continues).map_or(asked_at, |previous| previous.first);
+        let has_fired =
+            reading == AlarmReading::Firing || previous.is_some_and(|previous| previous.has_fired);
         let has_settled = reading == AlarmReading::Quiet && query.alarm.lasting <= asked_at.since(first);
-        let breaks = before.filter(|_| !has_settled).and_then(|before| {
-            let (since, count) = before.breaks.unwrap_or((asked_at, 0));
-            if continues(&before) { before.breaks } else { Some((since, count.saturating_add(1))) }
+        let breaks = previous.filter(|_| !has_settled).and_then(|previous| {
+            let (since, count) = previous.breaks.unwrap_or((asked_at, 0));
+            if continues(&previous) { previous.breaks } else { Some((since, count.saturating_add(1))) }
         });
         let alarms = &mut self.readings.alarms;
         alarms.retain(|streak| !streak.query.is_same_alarm(query));

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{
-    check::{GateCheck, frozen},
+    check::{GateCheck, freeze_wait},
     readings::{AlarmQuery, AlarmReading, Streak},
 };
 use crate::{
@@ -51,13 +51,13 @@ pub enum GateState {
     /// The alarm cannot be read.
     Unknown,
     /// The alarm has not been read, or its query lacks changed or unchanged hosts.
-    NotAsked,
+    NotPolled,
 }
 
 impl GateState {
     /// A short, stable name.
     #[must_use]
-    pub fn word(self) -> &'static str {
+    pub fn label(self) -> &'static str {
         match self {
             Self::Open => "open",
             Self::Closed => "closed",
@@ -66,7 +66,7 @@ impl GateState {
             Self::Quiet => "quiet",
             Self::Firing => "firing",
             Self::Unknown => "unknown",
-            Self::NotAsked => "not_asked",
+            Self::NotPolled => "not_asked",
         }
     }
 }
@@ -84,12 +84,14 @@ pub fn gate_statuses(
         return Vec::new();
     }
     let policy = &check.service.policy;
-    let freeze =
-        fleet.freeze.iter().map(|freeze| (FREEZE, None, (GateState::Closed, frozen(freeze).to_string())));
+    let freeze = fleet
+        .freeze
+        .iter()
+        .map(|freeze| (FREEZE, None, (GateState::Closed, freeze_wait(freeze).to_string())));
     let gates = policy.gates.iter().map(|gate| (gate.name.as_str(), Some(gate.at), check.gate_state(gate)));
     let alarms = policy.alarms.iter().map(|alarm| (alarm.name.as_str(), None, check.alarm_state(alarm)));
-    let statuses = freeze.chain(gates).chain(alarms).map(|(name, at, found)| {
-        let (state, text) = rollout.gating.opened.get(name).map_or(found, |by| {
+    let statuses = freeze.chain(gates).chain(alarms).map(|(name, at, evaluated)| {
+        let (state, text) = rollout.gating.opened.get(name).map_or(evaluated, |by| {
             (GateState::Overridden, format!("{name} was overridden by {}: {}", by.attribution(), by.reason))
         });
         let alarm =
@@ -101,8 +103,8 @@ pub fn gate_statuses(
 
 impl GateCheck<'_> {
     fn gate_state(&self, gate: &Gate) -> (GateState, String) {
-        let (advance, lacks_approvals) =
-            (self.view().progress(self.rollout).next, self.rollout.lacks_approvals(gate));
+        let advance = self.view().progress(self.rollout).next;
+        let lacks_approvals = self.rollout.lacks_approvals(gate);
         let approval = lacks_approvals.then(|| self.approval_wait(gate));
         let waits =
             approval.into_iter().chain(self.readings.window_wait(gate, self.now).map(|(wait, _)| wait));
@@ -115,12 +117,12 @@ impl GateCheck<'_> {
         };
         let approvers: Vec<String> = self.rollout.approvals(gate).map(|it| it.by.attribution()).collect();
         let approved = if approvers.is_empty() { "" } else { ", approved by " };
-        (state, format!("gate {} is {}{approved}{}", gate.name, state.word(), approvers.join(", ")))
+        (state, format!("gate {} is {}{approved}{}", gate.name, state.label(), approvers.join(", ")))
     }
 
     fn alarm_status(&self, alarm: &Alarm) -> AlarmStatus {
-        let streak =
-            AlarmQuery::of(self.fleet, self.rollout, alarm).and_then(|query| self.readings.streak(&query));
+        let streak = AlarmQuery::for_rollout(self.fleet, self.rollout, alarm)
+            .and_then(|query| self.readings.streak(&query));
         AlarmStatus {
             source: alarm.source.clone(),
             value: streak.and_then(|streak| streak.value.clone()),
@@ -129,14 +131,16 @@ impl GateCheck<'_> {
     }
 
     fn alarm_state(&self, alarm: &Alarm) -> (GateState, String) {
-        let (state, text) = match AlarmQuery::of(self.fleet, self.rollout, alarm) {
-            _ if self.readings.is_preview => (GateState::NotAsked, "is read only during a rollout"),
+        let (state, text) = match AlarmQuery::for_rollout(self.fleet, self.rollout, alarm) {
+            _ if self.readings.is_preview => (GateState::NotPolled, "is read only during a rollout"),
             None => match self.comparison_wait(alarm, self.view().progress(self.rollout).next) {
                 Some(wait) => return (GateState::Unknown, wait.to_string()),
-                None => (GateState::NotAsked, "is not read while its query lacks changed or unchanged hosts"),
+                None => {
+                    (GateState::NotPolled, "is not read while its query lacks changed or unchanged hosts")
+                }
             },
             Some(query) if self.readings.streak(&query).is_none() => {
-                (GateState::NotAsked, "has not been read yet")
+                (GateState::NotPolled, "has not been read yet")
             }
             Some(query) => match self.alarm_wait(alarm, Advance::Turn) {
                 Some((wait @ GateWait::Firing { .. }, _)) => return (GateState::Firing, wait.to_string()),

@@ -4,7 +4,7 @@ use super::Hold;
 use crate::{
     ReleaseId,
     advice::{Advice, Part::Then, Remedy, advice},
-    fleet::{Obstacle, Recovery, WayBack},
+    fleet::{Obstacle, Recovery, RevertPath},
 };
 
 const EARLIER_BACKUP: &str = "a backup from before the first failed rollout";
@@ -35,6 +35,7 @@ impl Hold {
                 advice
             }
             Obstacle::ContractPending { service, .. } => self.with_abort(advice![
+                // "The way back" is a rollback to the older schema version, which the contract makes impossible.
                 "it has run; to run it now and give up the way back: ",
                 Remedy::Contract(service.clone())
             ]),
@@ -77,23 +78,23 @@ impl Hold {
             }
             false => "roll back: ",
         };
-        let mut advice = match &recovery.way_back {
-            _ if is_suspended => self.end_stop(),
-            // Only a rollback ends such a stop.
-            Some(WayBack::RollBack(release)) if recovery.is_stopped => {
+        let mut advice = match &recovery.revert_path {
+            _ if is_suspended => self.start_service_advice(),
+            // The service was stopped for a restore outside a rollout, and only a rollback starts it again.
+            Some(RevertPath::RollBack(release)) if recovery.is_stopped => {
                 return advice!["you ", roll_back, Remedy::RollBack(release.clone(), service())];
             }
-            _ => self.repairs(recovery),
+            _ => self.repair_advice(recovery),
         };
-        match &recovery.way_back {
-            Some(WayBack::RollBack(release)) if !is_suspended => {
+        match &recovery.revert_path {
+            Some(RevertPath::RollBack(release)) if !is_suspended => {
                 advice += advice!["; or ", roll_back, Remedy::RollBack(release.clone(), service())];
             }
-            Some(WayBack::Restore(restore)) => {
+            Some(RevertPath::Restore(restore)) => {
                 advice += advice!["; or "];
                 advice += restore.advice(&self.service);
             }
-            Some(WayBack::Legacy { generation, backup }) => {
+            Some(RevertPath::Legacy { generation, backup }) => {
                 let backup = backup.as_deref().unwrap_or(EARLIER_BACKUP);
                 advice += advice![
                     format!("; or restore {backup}, and record that: "),
@@ -106,12 +107,12 @@ impl Hold {
             None if recovery.may_abort => {
                 advice += advice![format!("; if it does not, first restore {EARLIER_BACKUP}")];
             }
-            Some(WayBack::RollBack(_)) | None => (),
+            Some(RevertPath::RollBack(_)) | None => (),
         }
         advice
     }
 
-    fn repairs(&self, recovery: &Recovery) -> Advice {
+    fn repair_advice(&self, recovery: &Recovery) -> Advice {
         let service = || self.service.clone();
         let mut advice = advice!["you push a fix: ", Remedy::PushFix(recovery.services.clone())];
         if let Some(release) = &recovery.retry {
@@ -136,7 +137,7 @@ impl Hold {
         ]
     }
 
-    pub(super) fn end_stop(&self) -> Advice {
+    pub(super) fn start_service_advice(&self) -> Advice {
         advice!["you end the stop, unless a restore is in progress: ", Remedy::Start(self.service.clone())]
     }
 }

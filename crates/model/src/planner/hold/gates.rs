@@ -45,14 +45,14 @@ pub enum GateWait {
         alarm: String,
         /// The action if the alarm keeps firing; `None` if it is not armed, and only holds the rollout.
         then: Option<AlarmAction>,
-        /// Whether the alarm has fired for `lasting`.
+        /// Whether the alarm has been firing for at least its configured duration, `Alarm::lasting`.
         is_lasting: bool,
     },
     /// An alarm cannot be read.
     Unknown {
         alarm: String,
         reason: String,
-        /// Whether the alarm has been unknown for `lasting`.
+        /// Whether the alarm has been unreadable for at least its configured duration, `Alarm::lasting`.
         is_lasting: bool,
     },
     /// An alarm has not been quiet for long enough yet.
@@ -60,7 +60,7 @@ pub enum GateWait {
 }
 
 impl GateWait {
-    /// The name that `gate open` takes.
+    /// The name to pass to `gate open` in order to override this wait.
     #[must_use]
     pub fn gate(&self) -> &str {
         match self {
@@ -125,15 +125,16 @@ impl Hold {
             GateWait::Approval { other_than, .. } => {
                 let other =
                     other_than.as_ref().map(|pusher| format!(" other than {pusher}")).unwrap_or_default();
-                let words = format!("a deployer{other} approves it");
+                let text = format!("a deployer{other} approves it");
                 match self.rollout {
-                    Some(id) => advice![words + ": ", Remedy::Approve(id, self.service.clone())],
-                    None => advice![words],
+                    Some(id) => advice![text + ": ", Remedy::Approve(id, self.service.clone())],
+                    None => advice![text],
                 }
             }
             GateWait::Closed { .. } | GateWait::Unreadable { reason: None, .. } => {
                 advice!["the window is open"]
             }
+            // "The way back" is a rollback to the older schema version, which the contract makes impossible.
             GateWait::ContractWindow { .. } => advice![
                 "the window is open; to run it now and give up the way back: ",
                 Remedy::Contract(self.service.clone())

@@ -1,6 +1,6 @@
 //! Describes how each hold clears, and the remedies that an operator can apply.
 
-use super::{Hold, Why};
+use super::{Hold, HoldReason};
 use crate::{
     HostId, ReleaseId,
     advice::{Advice, Part::Then, Remedy, advice},
@@ -21,35 +21,39 @@ impl Hold {
         let reachable_again =
             |host: &HostId| format!("{host} is reachable again: start the machine or its agent");
         match &self.why {
-            Why::LeaderLearning => advice!["the hosts have had one interval to report"],
-            Why::Staging { host, .. } => {
+            HoldReason::LeaderLearning => advice!["the hosts have had one interval to report"],
+            HoldReason::Staging { host, .. } => {
                 let deadline = if self.rollout.is_some() { ", or the staging deadline passes" } else { "" };
                 self.or_abort(format!("{host} has the release{deadline}"))
             }
-            Why::Unsigned { release, .. } => {
+            HoldReason::Unsigned { release, .. } => {
                 advice!["enough people have signed it: ", Remedy::Sign(release.clone(), service_name())]
             }
-            Why::Secrets { host, missing } => self.secrets_advice(host, missing),
-            Why::Migrating { .. } => advice!["bin/migrate exits or times out"],
-            Why::RunningTask { task, .. } => advice![format!("{task} exits or times out")],
-            Why::Gate { wait } => self.gate_advice(wait),
-            Why::System { wait } => wait.ends_when(),
-            Why::Blocked { obstacle } => self.obstacle_advice(obstacle),
-            Why::NoWayBack { recovery, .. } | Why::Misfit { recovery, .. } => self.recovery_advice(recovery),
-            Why::Stopped { .. } => self.end_stop(),
-            Why::MigrationUnknown { release, .. } | Why::ContractFailed { release, .. } => {
+            HoldReason::Secrets { host, missing } => self.secrets_advice(host, missing),
+            HoldReason::Migrating { .. } => advice!["bin/migrate exits or times out"],
+            HoldReason::RunningTask { task, .. } => advice![format!("{task} exits or times out")],
+            HoldReason::Gate { wait } => self.gate_advice(wait),
+            HoldReason::System { wait } => wait.ends_when(),
+            HoldReason::Blocked { obstacle } => self.obstacle_advice(obstacle),
+            HoldReason::NoRevertPath { recovery, .. } | HoldReason::SchemaMismatch { recovery, .. } => {
+                self.recovery_advice(recovery)
+            }
+            HoldReason::Stopped { .. } => self.start_service_advice(),
+            HoldReason::MigrationUnknown { release, .. } | HoldReason::ContractFailed { release, .. } => {
                 let resolve = Remedy::ResolveMigration(release.clone(), service_name(), None);
                 advice!["you check what it did, and record the result: ", resolve]
             }
-            Why::MigrationFailed { release, .. } => {
+            HoldReason::MigrationFailed { release, .. } => {
                 let retry = Remedy::ResolveMigration(release.clone(), service_name(), Some(Verdict::Retry));
                 let mut advice = self.push_fix();
                 advice += advice!["; or fix the cause and retry: ", retry];
                 advice
             }
-            Why::Changing { .. } => advice!["the host finishes, or a step times out"],
-            Why::Retiring { .. } => self.or_abort("the balancer's deregistration delay has passed".into()),
-            Why::NoFreeSlot { drained, holders, .. } => match &drained[..] {
+            HoldReason::Changing { .. } => advice!["the host finishes, or a step times out"],
+            HoldReason::Retiring { .. } => {
+                self.or_abort("the balancer's deregistration delay has passed".into())
+            }
+            HoldReason::NoFreeSlot { drained, holders, .. } => match &drained[..] {
                 [] => {
                     advice!["a host releases its slot; list the holders: ", Remedy::ListLocks(service_name())]
                 }
@@ -67,7 +71,7 @@ impl Hold {
                     ]
                 }
             },
-            Why::BudgetSpent { out, .. } => {
+            HoldReason::BudgetSpent { out, .. } => {
                 let host = if let [(host, _)] = &out[..] { Some(host) } else { None };
                 or_remove(
                     "a host is back in service, admitted or terminated",
@@ -76,34 +80,36 @@ impl Hold {
                     exclude_all(host),
                 )
             }
-            Why::HostSilent { holds_slot: true, host } => {
+            HoldReason::HostSilent { holds_slot: true, host } => {
                 or_remove(&reachable_again(host), Some(host), "force-release its slot", break_slot(host))
             }
-            Why::MigratorSilent { host } => or_remove(
+            HoldReason::MigratorSilent { host } => or_remove(
                 &reachable_again(host),
                 Some(host),
                 "force-release the lock",
                 Remedy::BreakMigrationLock(service_name()),
             ),
-            Why::HostSilent { host, .. } => {
+            HoldReason::HostSilent { host, .. } => {
                 or_remove(&reachable_again(host), Some(host), EXCLUDE, exclude_all(Some(host)))
             }
-            Why::HostStuck { host, .. } => self.host_advice(
+            HoldReason::HostStuck { host, .. } => self.host_advice(
                 &format!("{host} is healthy again, or "),
                 "force-release its slot",
                 break_slot(host),
             ),
-            Why::HostFailed { host, .. } => self.host_advice("", "skip the host", exclude(Some(host))),
-            Why::RetryLater { .. } => self.or_abort("the retry delay has passed".into()),
-            Why::WaveSoak { .. } => self.or_abort("wave_soak has passed".into()),
-            Why::Paused { .. } => advice!["you resume it: ", Remedy::Resume(service_name())],
-            Why::Halted { quarantined, may_retry, .. } => self.halt_advice(quarantined.as_ref(), *may_retry),
-            Why::Queued { behind } => advice![format!("{behind} finishes")],
-            Why::ConfigurationDiffers { values, .. } => advice![
+            HoldReason::HostFailed { host, .. } => self.host_advice("", "skip the host", exclude(Some(host))),
+            HoldReason::RetryLater { .. } => self.or_abort("the retry delay has passed".into()),
+            HoldReason::WaveSoak { .. } => self.or_abort("wave_soak has passed".into()),
+            HoldReason::Paused { .. } => advice!["you resume it: ", Remedy::Resume(service_name())],
+            HoldReason::Halted { quarantined, may_retry, .. } => {
+                self.halt_advice(quarantined.as_ref(), *may_retry)
+            }
+            HoldReason::Queued { behind } => advice![format!("{behind} finishes")],
+            HoldReason::ConfigurationDiffers { values, .. } => advice![
                 "they agree: fix the files and reload deployinatord there; or skip the host: ",
                 exclude(sole_outlier(values))
             ],
-            Why::NoHosts => self.or_abort("a host joins, or you admit or include one".into()),
+            HoldReason::NoHosts => self.or_abort("a host joins, or you admit or include one".into()),
         }
     }
 
@@ -128,7 +134,7 @@ impl Hold {
                 "; or skip the host: ",
                 Remedy::Exclude(Some(host.clone()), Some(service()))
             ],
-            MissingSecrets::Trouble(_) => set_again("you fix that. If the values are lost, "),
+            MissingSecrets::FetchFailed(_) => set_again("you fix that. If the values are lost, "),
             MissingSecrets::Outdated => set_again("you "),
         }
     }

@@ -30,7 +30,7 @@ pub enum SystemWait {
     /// A new host installs the last completed system release before its services start.
     #[error("{0} is new, and takes the fleet's system first")]
     SystemFirst(HostId),
-    /// The host is silent within the limits of its trial.
+    /// The host is silent while it tries a new system, but for no longer than that trial allows.
     #[error("{0} is rebooting or unreachable during its system change")]
     Away(HostId),
 }

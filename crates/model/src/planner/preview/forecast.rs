@@ -21,18 +21,18 @@ pub struct Forecast {
     /// The policy's `max_unavailable`, with a percentage resolved.
     pub max_unavailable: u32,
     /// Hosts that are currently unavailable, with the reasons.
-    pub out: Vec<(HostId, String)>,
+    pub unavailable: Vec<(HostId, String)>,
     /// Hosts that must first finish a change in progress.
     pub busy: Vec<(HostId, PhaseKind)>,
     /// Hosts that already serve the release.
-    pub there: Vec<HostId>,
+    pub up_to_date: Vec<HostId>,
     /// Hosts that have to fetch the release.
     pub fetch: Vec<HostId>,
-    pub migration: MigrationAhead,
+    pub migration: MigrationForecast,
     /// The waves, in order. If the push joins an existing rollout, only the remaining ones.
     pub waves: Vec<Wave>,
     /// Hosts that the rollout skips, with the reasons.
-    pub left_out: Vec<(HostId, String)>,
+    pub skipped: Vec<(HostId, String)>,
     pub end: End,
 }
 
@@ -54,7 +54,7 @@ pub enum Start {
 
 /// Whether and where the release's migration would run.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum MigrationAhead {
+pub enum MigrationForecast {
     /// The release has no migration.
     NotNeeded,
     /// The migration has already succeeded.
@@ -89,7 +89,7 @@ pub struct Wave {
 pub struct Turn {
     pub hosts: Vec<TurnHost>,
     /// The total number of unavailable hosts during this turn (P1), including these.
-    pub out: u32,
+    pub unavailable: u32,
 }
 
 /// One host of a [`Turn`].
@@ -97,7 +97,7 @@ pub struct Turn {
 pub struct TurnHost {
     pub host: HostId,
     /// The host is already out of service, so it needs no budget.
-    pub sick: bool,
+    pub already_unavailable: bool,
     /// The host stays in service, because the new release starts beside the old one.
     pub beside: bool,
 }
@@ -106,9 +106,9 @@ pub struct TurnHost {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum End {
     /// The rollout ended with this outcome.
-    Over(Outcome),
+    Finished(Outcome),
     /// The rollout would wait indefinitely. The last holds give the reason.
     Held,
     /// The simulation reached its work limit. The remaining hosts would follow the same pattern.
-    Cut,
+    Truncated,
 }

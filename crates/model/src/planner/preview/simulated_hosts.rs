@@ -5,65 +5,71 @@ use std::{collections::BTreeSet, time::Duration};
 use super::Sandbox;
 use crate::{
     HostId, ServiceName,
-    fleet::{Act, HostService, JobEnd, JobReport, MigrationEnd, Overlap, PhaseKind, Purpose, Report},
-    secrets::Held,
+    fleet::{HostService, JobEnd, JobReport, MigrationEnd, Mutation, Overlap, PhaseKind, Purpose, Report},
+    secrets::StoredSecrets,
     system::{End, SystemReport, SystemState},
 };
 
 /// Whether the host has a change that will finish without intervention. Stuck and drained hosts do not.
-pub(super) fn will_finish(here: &HostService) -> bool {
-    let stays_parked = |phase| phase == PhaseKind::Parked && here.parked.is_some();
-    here.change.as_ref().is_some_and(|change| change.phase != PhaseKind::Stuck && !stays_parked(change.phase))
+pub(super) fn will_finish(host_service: &HostService) -> bool {
+    let stays_parked = |phase| phase == PhaseKind::Parked && host_service.parked.is_some();
+    host_service
+        .change
+        .as_ref()
+        .is_some_and(|change| change.phase != PhaseKind::Stuck && !stays_parked(change.phase))
 }
 
 impl Sandbox<'_> {
     fn apply_reports(&mut self, reports: Vec<(HostId, Report)>) -> bool {
         let mut done = false;
         for (host, report) in reports {
-            let reply = self.apply(Act::Report { host, service: self.service.clone(), report });
+            let reply = self.apply(Mutation::Report { host, service: self.service.clone(), report });
             done |= reply == crate::fleet::Reply::Done;
         }
         done
     }
 
     fn responsive_hosts(&self) -> impl Iterator<Item = (&HostId, &HostService)> {
-        self.fleet.declaring(self.service).filter(|(host, _)| !self.silent.contains(*host))
+        self.fleet.hosts_declaring(self.service).filter(|(host, _)| !self.silent.contains(*host))
     }
 
     /// Advances the hosts of the push's other services by one step. Returns whether any made progress.
     pub(super) fn step_other_services(&mut self) -> bool {
-        let shown = self.service;
-        let moved = self.others.clone().into_iter().any(|other| {
+        let previewed = self.service;
+        let progressed = self.others.clone().into_iter().any(|other| {
             self.service = other;
             self.fetch() || self.migrate() || self.change() || self.retire()
         });
-        self.service = shown;
-        moved
+        self.service = previewed;
+        progressed
     }
 
     /// Records a status report from every host that is not silent.
-    pub(super) fn hear(&mut self) {
+    pub(super) fn record_reports(&mut self) {
         for (host, _) in self.fleet.present().filter(|(host, _)| !self.silent.contains(*host)) {
-            self.sightings.hear(host, self.now);
+            self.sightings.record_report(host, self.now);
         }
         self.sightings.observe(&self.fleet, self.now);
     }
 
     /// Stages all wanted releases. Returns whether any was missing.
     pub(super) fn fetch(&mut self) -> bool {
-        let wanted = self.service().wanted();
-        let missing = self.responsive_hosts().flat_map(|(host, here)| {
-            let absent = wanted.iter().filter(|release| !here.staged.contains(&release.id));
+        let wanted = self.service().wanted_releases();
+        let missing = self.responsive_hosts().flat_map(|(host, host_service)| {
+            let absent = wanted.iter().filter(|release| !host_service.staged.contains(&release.id));
             absent.map(|release| (host.clone(), Report::Staged { release: release.id.clone() }))
         });
         let secrets = &self.service().secrets;
         let all: BTreeSet<_> = secrets.versions.iter().map(|version| version.id).collect();
-        let fetched = self.responsive_hosts().filter_map(|(host, here)| {
+        let fetched = self.responsive_hosts().filter_map(|(host, host_service)| {
             let will_fetch = secrets.is_granted(host)
-                && here.secrets.trouble.is_none()
-                && !all.is_subset(&here.secrets.versions);
+                && host_service.secrets.fetch_error.is_none()
+                && !all.is_subset(&host_service.secrets.versions);
             will_fetch.then(|| {
-                (host.clone(), Report::Secrets(Held { versions: all.clone(), ..here.secrets.clone() }))
+                (
+                    host.clone(),
+                    Report::Secrets(StoredSecrets { versions: all.clone(), ..host_service.secrets.clone() }),
+                )
             })
         });
         let missing: Vec<_> = missing.chain(fetched).collect();
@@ -81,8 +87,9 @@ impl Sandbox<'_> {
                     end: JobEnd::Succeeded,
                     duration: Duration::ZERO,
                 });
-                let act = Act::Report { host: run.host.clone(), service: name.clone(), report };
-                ended |= !self.silent.contains(&run.host) && self.apply(act) == crate::fleet::Reply::Done;
+                let mutation = Mutation::Report { host: run.host.clone(), service: name.clone(), report };
+                ended |=
+                    !self.silent.contains(&run.host) && self.apply(mutation) == crate::fleet::Reply::Done;
             }
         }
         ended
@@ -90,9 +97,10 @@ impl Sandbox<'_> {
 
     /// Finishes draining all retiring releases. Returns whether there were any.
     pub(super) fn retire(&mut self) -> bool {
-        let draining = self.responsive_hosts().filter(|(_, here)| here.overlap.retiring.is_some());
-        let done = draining.map(|(host, here)| {
-            (host.clone(), Report::Overlap(Overlap { port: here.overlap.port, ..Overlap::default() }))
+        let draining =
+            self.responsive_hosts().filter(|(_, host_service)| host_service.overlap.retiring.is_some());
+        let done = draining.map(|(host, host_service)| {
+            (host.clone(), Report::Overlap(Overlap { port: host_service.overlap.port, ..Overlap::default() }))
         });
         let done: Vec<_> = done.collect();
         self.apply_reports(done)
@@ -102,7 +110,8 @@ impl Sandbox<'_> {
     pub(super) fn migrate(&mut self) -> bool {
         let lock = self.service().migration_lock.as_ref().filter(|lock| !self.silent.contains(&lock.host));
         let Some(lock) = lock else { return false };
-        let (host, fence) = (lock.host.clone(), lock.fence);
+        let host = lock.host.clone();
+        let fence = lock.fence;
         let end = Report::MigrationEnded { fence, end: MigrationEnd::Succeeded, tail: "".into() };
         self.apply_reports(vec![(host.clone(), Report::MigrationStarted { fence }), (host, end)])
     }
@@ -111,10 +120,10 @@ impl Sandbox<'_> {
     fn change_systems(&mut self) -> bool {
         let ended = |host: &HostId| {
             let record = self.fleet.hosts.get(host)?;
-            let here = record.system().filter(|here| will_finish(here))?;
-            let change = here.change.as_ref()?;
-            let goes_back = change.revert || change.phase == PhaseKind::Reverting;
-            let (end, current) = if goes_back {
+            let host_service = record.system().filter(|host_service| will_finish(host_service))?;
+            let change = host_service.change.as_ref()?;
+            let reverts = change.revert || change.phase == PhaseKind::Reverting;
+            let (end, current) = if reverts {
                 (End::Reverted, change.from.clone())
             } else {
                 (End::Changed, change.to.clone())
@@ -123,16 +132,16 @@ impl Sandbox<'_> {
                 current,
                 drifted: false,
                 damaged: false,
-                ..here.system_state().cloned().unwrap_or_default()
+                ..host_service.system_state().cloned().unwrap_or_default()
             };
             let serving = record.services.keys().cloned().collect();
             let report =
                 Report::System(Box::new(SystemReport::Ended { fence: change.fence, end, state, serving }));
-            Some(Act::Report { host: host.clone(), service: ServiceName::system(), report })
+            Some(Mutation::Report { host: host.clone(), service: ServiceName::system(), report })
         };
-        let acts: Vec<Act> = self.responsive_hosts().filter_map(|(host, _)| ended(host)).collect();
-        let any = !acts.is_empty();
-        acts.into_iter().for_each(|act| drop(self.apply(act)));
+        let mutations: Vec<Mutation> = self.responsive_hosts().filter_map(|(host, _)| ended(host)).collect();
+        let any = !mutations.is_empty();
+        mutations.into_iter().for_each(|mutation| drop(self.apply(mutation)));
         any
     }
 
@@ -143,8 +152,10 @@ impl Sandbox<'_> {
         }
         let quarantine = &self.service().quarantine;
         let mut reports = Vec::new();
-        for (host, here) in self.responsive_hosts().filter(|(_, here)| will_finish(here)) {
-            let Some(change) = &here.change else { continue };
+        for (host, host_service) in
+            self.responsive_hosts().filter(|(_, host_service)| will_finish(host_service))
+        {
+            let Some(change) = &host_service.change else { continue };
             let fence = change.fence;
             let may_revert = change.from.as_ref().is_none_or(|from| !quarantine.contains_key(&from.id));
             let report = match change.phase {
@@ -152,8 +163,9 @@ impl Sandbox<'_> {
                     Report::Abandoned { fence, reason: "asked to go back before it had begun".into() }
                 }
                 PhaseKind::Granted if change.purpose == Purpose::Park => {
-                    let (from, to) = (PhaseKind::Granted, PhaseKind::Draining);
-                    reports.push((host.clone(), Report::Moved { fence, from, to, reason: None }));
+                    let from = PhaseKind::Granted;
+                    let to = PhaseKind::Draining;
+                    reports.push((host.clone(), Report::PhaseChanged { fence, from, to, reason: None }));
                     Report::Parked { fence }
                 }
                 _ if change.purpose == Purpose::Park => Report::Parked { fence },
@@ -161,8 +173,9 @@ impl Sandbox<'_> {
                 PhaseKind::Reverting => Report::Reverted { fence },
                 _ if change.revert && may_revert => Report::Reverted { fence },
                 _ if change.first_overlap => {
-                    // A warm release proves the port, so that later hosts can change together.
-                    let warm = Overlap { warm: true, ..here.overlap.clone() };
+                    // Report that the old release kept running beside the new one. This marks the second port as
+                    // working, so that later hosts can change together.
+                    let warm = Overlap { warm: true, ..host_service.overlap.clone() };
                     reports.push((host.clone(), Report::Overlap(warm)));
                     Report::Changed { fence }
                 }

@@ -2,18 +2,20 @@
 
 use std::time::Duration;
 
-use super::{End, MigrationAhead, Preview, Sandbox, Turn, TurnHost, Wave, simulated_hosts};
+use super::{End, MigrationForecast, Preview, Sandbox, Turn, TurnHost, Wave, simulated_hosts};
 use crate::{
     HostId, RolloutId,
-    fleet::{Act, Availability, EventKind, Obstacle, PartState, PhaseKind, Purpose, Reply, Rollout, Step},
-    planner::{Hold, Sightings, Why, plan},
+    fleet::{
+        Availability, EventKind, Mutation, Obstacle, PartState, PhaseKind, Purpose, Reply, Rollout, Step,
+    },
+    planner::{Hold, HoldReason, Sightings, plan},
 };
 
 /// A running simulation and the preview recorded so far.
 pub(super) struct Simulation<'a> {
     pub(super) sandbox: Sandbox<'a>,
     pub(super) rollout: RolloutId,
-    /// The remaining number of host visits.
+    /// The work that remains before the preview is truncated. Each simulation step costs one unit per host.
     pub(super) work_left: usize,
     pub(super) preview: Preview,
 }
@@ -22,9 +24,9 @@ impl Simulation<'_> {
     /// Adds a hold if a new leader does not know yet which hosts are silent. The preview assumes that they all report.
     pub(super) fn hold_for_first_reports(&mut self, sightings: &Sightings) {
         let sandbox = &self.sandbox;
-        let members = sandbox.fleet.declaring(sandbox.service).map(|(host, _)| host);
+        let members = sandbox.fleet.hosts_declaring(sandbox.service).map(|(host, _)| host);
         let Some(left) = sightings.first_report_wait(members, sandbox.now) else { return };
-        let why = Why::LeaderLearning;
+        let why = HoldReason::LeaderLearning;
         let hold = Hold {
             service: sandbox.service.clone(),
             rollout: None,
@@ -39,29 +41,28 @@ impl Simulation<'_> {
     pub(super) fn run(&mut self) -> End {
         loop {
             if let Some(outcome) = self.sandbox.rollout(self.rollout).and_then(Rollout::outcome) {
-                return End::Over(outcome.clone());
+                return End::Finished(outcome.clone());
             }
             let Some(work_left) = self.work_left.checked_sub(self.sandbox.fleet.hosts.len() + 1) else {
-                return End::Cut;
+                return End::Truncated;
             };
             self.work_left = work_left;
             if self.sandbox.fetch() {
                 continue;
             }
-            self.sandbox.hear();
+            self.sandbox.record_reports();
             let plan = plan(&self.sandbox.fleet, &self.sandbox.sightings, self.sandbox.now);
-            if self.apply_plan(plan.acts)
+            if self.apply_plan(plan.mutations)
                 || self.sandbox.migrate()
                 || self.complete_turn()
                 || self.sandbox.step_other_services()
             {
                 continue;
             }
-            let drains = plan.holds.iter().any(|(hold, _)| matches!(hold.why, Why::Retiring { .. }));
-            let awaits_job = plan
-                .holds
-                .iter()
-                .any(|(hold, _)| matches!(hold.why, Why::Blocked { obstacle: Obstacle::JobRunning { .. } }));
+            let drains = plan.holds.iter().any(|(hold, _)| matches!(hold.why, HoldReason::Retiring { .. }));
+            let awaits_job = plan.holds.iter().any(|(hold, _)| {
+                matches!(hold.why, HoldReason::Blocked { obstacle: Obstacle::JobRunning { .. } })
+            });
             match self.record_holds(plan.holds) {
                 _ if drains && self.sandbox.retire() => (),
                 _ if awaits_job && self.sandbox.end_jobs() => (),
@@ -72,41 +73,43 @@ impl Simulation<'_> {
     }
 
     /// Applies the planned commands for the push's services. Returns whether any was accepted.
-    fn apply_plan(&mut self, acts: Vec<Act>) -> bool {
-        let mut moved = false;
-        for act in acts {
-            let grants = match &act {
-                Act::Plan { service, steps, .. }
+    fn apply_plan(&mut self, mutations: Vec<Mutation>) -> bool {
+        let mut progressed = false;
+        for mutation in mutations {
+            let grants = match &mutation {
+                Mutation::Plan { service, steps, .. }
                     if service == self.sandbox.service || self.sandbox.others.contains(&service) =>
                 {
                     migrations(steps)
                 }
-                Act::Silent { .. } | Act::RaiseLevel { .. } => Vec::new(),
+                Mutation::MarkSilent { .. } | Mutation::RaiseLevel { .. } => Vec::new(),
                 _ => continue,
             };
-            match self.sandbox.apply(act) {
-                Reply::Planned(results) => moved |= results.iter().any(Result::is_ok),
-                Reply::Done => moved = true,
+            match self.sandbox.apply(mutation) {
+                Reply::Planned(results) => progressed |= results.iter().any(Result::is_ok),
+                Reply::Done => progressed = true,
                 Reply::Accepted(_) | Reply::Joined(_) | Reply::JobGranted { .. } | Reply::Refused(_) => (),
             }
             self.record_migrations(&grants);
             self.record_waves();
         }
-        moved
+        progressed
     }
 
     fn record_migrations(&mut self, grants: &[HostId]) {
         let mut services = self.sandbox.others.iter().chain([&self.sandbox.service]);
         let lock = services.find_map(|name| self.sandbox.fleet.services[*name].migration_lock.as_ref());
-        let Some(lock) = lock.filter(|lock| lock.release.id == self.preview.ahead.release.id) else { return };
+        let Some(lock) = lock.filter(|lock| lock.release.id == self.preview.forecast.release.id) else {
+            return;
+        };
         if !grants.contains(&lock.host) {
             return;
         }
         let per = self.sandbox.service().policy.migrate;
         let host = lock.host.clone();
-        match &mut self.preview.ahead.migration {
-            MigrationAhead::Runs { hosts, .. } => hosts.push(host),
-            other => *other = MigrationAhead::Runs { per, hosts: vec![host] },
+        match &mut self.preview.forecast.migration {
+            MigrationForecast::Runs { hosts, .. } => hosts.push(host),
+            other => *other = MigrationForecast::Runs { per, hosts: vec![host] },
         }
     }
 
@@ -140,7 +143,7 @@ impl Simulation<'_> {
     fn wave(&mut self, number: u32) -> &mut Wave {
         // The canary wave is repeated only if no host passes it, and simulated hosts always pass.
         let canary = number == 0 && self.sandbox.rollout(self.rollout).is_some_and(Rollout::has_canary);
-        let waves = &mut self.preview.ahead.waves;
+        let waves = &mut self.preview.forecast.waves;
         let at = waves.iter().position(|wave| wave.number == number).unwrap_or_else(|| {
             waves.push(Wave { number, canary, ..Wave::default() });
             waves.len() - 1
@@ -152,18 +155,26 @@ impl Simulation<'_> {
     fn complete_turn(&mut self) -> bool {
         let ours = Purpose::Rollout(self.rollout);
         let sandbox = &self.sandbox;
-        let out = sandbox
+        let unavailable = sandbox
             .fleet
-            .declaring(sandbox.service)
-            .filter(|(_, here)| here.counts_toward_capacity() && here.is_out())
-            .filter(|(_, here)| !here.change.as_ref().is_some_and(|change| change.pace.together));
-        let out = u32::try_from(out.count()).unwrap_or(u32::MAX);
-        let changing = sandbox.fleet.declaring(sandbox.service).filter_map(|(host, here)| {
-            let change = here.change.as_ref().filter(|change| change.purpose == ours)?;
-            let serves = here.availability == Availability::In;
-            let sick = here.counts_toward_capacity() && !serves && change.phase == PhaseKind::Granted;
-            let goes = !sandbox.silent.contains(host) && simulated_hosts::will_finish(here);
-            goes.then(|| (serves, TurnHost { host: host.clone(), sick, beside: !change.order.replaces() }))
+            .hosts_declaring(sandbox.service)
+            .filter(|(_, host_service)| host_service.counts_toward_capacity() && host_service.is_out())
+            .filter(|(_, host_service)| {
+                !host_service.change.as_ref().is_some_and(|change| change.pace.together)
+            });
+        let unavailable = u32::try_from(unavailable.count()).unwrap_or(u32::MAX);
+        let changing = sandbox.fleet.hosts_declaring(sandbox.service).filter_map(|(host, host_service)| {
+            let change = host_service.change.as_ref().filter(|change| change.purpose == ours)?;
+            let serves = host_service.availability == Availability::In;
+            let already_unavailable =
+                host_service.counts_toward_capacity() && !serves && change.phase == PhaseKind::Granted;
+            let will_finish = !sandbox.silent.contains(host) && simulated_hosts::will_finish(host_service);
+            will_finish.then(|| {
+                (
+                    serves,
+                    TurnHost { host: host.clone(), already_unavailable, beside: !change.order.replaces() },
+                )
+            })
         });
         let mut changing: Vec<(bool, TurnHost)> = changing.collect();
         // Match the planner's order, in which unavailable hosts go first.
@@ -172,7 +183,7 @@ impl Simulation<'_> {
         let part = changing.first().and_then(|first| sandbox.rollout(self.rollout)?.parts.get(&first.host));
         let wave = part.and_then(|part| part.wave);
         if let Some(wave) = wave {
-            self.wave(wave).turns.push(Turn { hosts: changing, out });
+            self.wave(wave).turns.push(Turn { hosts: changing, unavailable });
         }
         self.sandbox.change()
     }
@@ -189,19 +200,21 @@ impl Simulation<'_> {
             match hold.why {
                 // The other service's preview reports its own holds.
                 _ if hold.service != *self.sandbox.service => (),
-                Why::Blocked { obstacle: Obstacle::OtherService { ref service } }
+                HoldReason::Blocked { obstacle: Obstacle::OtherService { ref service } }
                     if self.sandbox.others.contains(&service) => {}
-                Why::WaveSoak { wave } if hold.rollout == Some(self.rollout) => {
+                HoldReason::WaveSoak { wave } if hold.rollout == Some(self.rollout) => {
                     self.wave(wave).soak = left.unwrap_or_default();
                 }
                 _ if self.preview.holds.iter().any(|(other, _)| other.why == hold.why) => (),
                 _ => self.preview.holds.push((hold, left)),
             }
         }
-        // Name the gate or freeze that holds a service ahead of this push.
-        for (hold, ends_in) in others.into_iter().filter(|(hold, _)| matches!(hold.why, Why::Gate { .. })) {
+        // If this push waits for another service, also report the gate or freeze that holds that service.
+        for (hold, ends_in) in
+            others.into_iter().filter(|(hold, _)| matches!(hold.why, HoldReason::Gate { .. }))
+        {
             let recorded = || self.preview.holds.iter().map(|(recorded, _)| recorded);
-            if recorded().any(|own| own.behind() == Some(&hold.service))
+            if recorded().any(|own| own.blocking_service() == Some(&hold.service))
                 && recorded().all(|known| *known != hold)
             {
                 self.preview.holds.push((hold, ends_in));
@@ -211,7 +224,7 @@ impl Simulation<'_> {
     }
 
     pub(super) fn finish(mut self, accepted: bool) -> Preview {
-        self.preview.ahead.left_out = self.skipped_hosts();
+        self.preview.forecast.skipped = self.skipped_hosts();
         self.record_waiting();
         for (hold, _) in &mut self.preview.holds {
             // The new rollout has no real id yet.

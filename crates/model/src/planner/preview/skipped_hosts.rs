@@ -11,19 +11,20 @@ impl Simulation<'_> {
     pub(super) fn skipped_hosts(&self) -> Vec<(HostId, String)> {
         let parts = self.sandbox.rollout(self.rollout).map(|rollout| &rollout.parts);
         let part = |host: &HostId| Some(parts?.get(host)?.state);
-        let without = self.sandbox.fleet.declaring(self.sandbox.service).filter_map(|(host, here)| {
-            let absent = match part(host) {
-                None => true,
-                Some(state) => state == PartState::Dropped,
-            };
-            absent.then(|| (host.clone(), skip_reason(here, self.sandbox.silent.contains(host))))
-        });
-        without.collect()
+        let skipped =
+            self.sandbox.fleet.hosts_declaring(self.sandbox.service).filter_map(|(host, host_service)| {
+                let absent = match part(host) {
+                    None => true,
+                    Some(state) => state == PartState::Dropped,
+                };
+                absent.then(|| (host.clone(), skip_reason(host_service, self.sandbox.silent.contains(host))))
+            });
+        skipped.collect()
     }
 }
 
-fn skip_reason(here: &HostService, silent: bool) -> String {
-    match (&here.excluded, &here.parked) {
+fn skip_reason(host_service: &HostService, silent: bool) -> String {
+    match (&host_service.excluded, &host_service.parked) {
         (Some(by), _) => format!("excluded{}", attribution_suffix(by)),
         (None, Some(by)) => format!("drained for maintenance{}", attribution_suffix(by)),
         (None, None) if silent => "unreachable until the staging deadline".to_owned(),

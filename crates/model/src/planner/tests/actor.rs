@@ -72,21 +72,22 @@ pub(super) struct FakeHost {
     pub(super) host: HostId,
     pub(super) service: ServiceName,
     pub(super) behaviour: Behaviour,
-    view: Option<ServiceAssignment>,
+    assignment: Option<ServiceAssignment>,
     pub(super) serving: Option<Release>,
     in_service: bool,
     cause: Cause,
-    begun: Option<Fence>,
+    started_fence: Option<Fence>,
     active: Option<ActiveChange>,
     staged: BTreeSet<ReleaseId>,
     fetch: Option<(ReleaseId, Timestamp)>,
     failed_fetch: Option<ReleaseId>,
     run: Option<MigrationRun>,
-    migrated: Option<Fence>,
+    migration_fence: Option<Fence>,
     outbox: VecDeque<Report>,
-    asked: Option<(Timestamp, bool)>,
+    /// When the host asked to start its change, and whether the previous reply came too late.
+    start_request: Option<(Timestamp, bool)>,
     awaits_reply: bool,
-    quiet_until: Timestamp,
+    retry_at: Timestamp,
 }
 
 impl FakeHost {
@@ -95,30 +96,30 @@ impl FakeHost {
             host,
             service,
             behaviour: Behaviour::default(),
-            view: None,
+            assignment: None,
             serving: None,
             in_service: false,
-            cause: Cause::Surroundings,
-            begun: None,
+            cause: Cause::Infrastructure,
+            started_fence: None,
             active: None,
             staged: BTreeSet::new(),
             fetch: None,
             failed_fetch: None,
             run: None,
-            migrated: None,
+            migration_fence: None,
             outbox: VecDeque::new(),
-            asked: None,
+            start_request: None,
             awaits_reply: false,
-            quiet_until: Timestamp(0),
+            retry_at: Timestamp(0),
         }
     }
 
     /// The time of the host's next timer.
-    pub(super) fn next(&self) -> Option<Timestamp> {
+    pub(super) fn next_deadline(&self) -> Option<Timestamp> {
         let active = self.active.as_ref().map(|active| active.until);
         let run = self.run.as_ref().map(|run| run.until);
         let fetch = self.fetch.as_ref().map(|(_, until)| *until);
-        let times = [active, run, fetch, Some(self.quiet_until)];
+        let times = [active, run, fetch, Some(self.retry_at)];
         times.into_iter().flatten().filter(|at| *at != NEVER).min()
     }
 
@@ -140,12 +141,12 @@ impl FakeHost {
     }
 
     /// Applies the latest assignment.
-    pub(super) fn assign(&mut self, view: ServiceAssignment, now: Timestamp) {
-        self.follow_grant(&view, now);
-        if let Some(grant) = &view.migrate
-            && self.migrated.is_none_or(|known| known < grant.fence)
+    pub(super) fn assign(&mut self, assignment: ServiceAssignment, now: Timestamp) {
+        self.follow_grant(&assignment, now);
+        if let Some(grant) = &assignment.migrate
+            && self.migration_fence.is_none_or(|last| last < grant.fence)
         {
-            self.migrated = Some(grant.fence);
+            self.migration_fence = Some(grant.fence);
             let refuses = matches!(self.behaviour.migration_end, MigrationEnd::NotStarted { .. });
             if self.staged.contains(&grant.release.id) && !refuses {
                 let until = self.behaviour.migrate.map_or(NEVER, |time| now + time);
@@ -156,10 +157,10 @@ impl FakeHost {
                 self.outbox.push_back(Report::MigrationEnded { fence: grant.fence, end, tail: "".into() });
             }
         }
-        let wanted = view.stage.iter().map(|release| &release.id).find(|id| !self.staged.contains(*id));
+        let wanted = assignment.stage.iter().map(|release| &release.id).find(|id| !self.staged.contains(*id));
         match (wanted, &self.fetch, self.behaviour.stage) {
             (None, ..) => self.fetch = None,
-            (Some(_), Some((id, _)), _) if view.stage.iter().any(|release| release.id == *id) => (),
+            (Some(_), Some((id, _)), _) if assignment.stage.iter().any(|release| release.id == *id) => (),
             (Some(id), _, Some(time)) => self.fetch = Some((id.clone(), now + time)),
             (Some(id), _, None) if self.failed_fetch.as_ref() != Some(id) => {
                 self.failed_fetch = Some(id.clone());
@@ -168,15 +169,15 @@ impl FakeHost {
             }
             _ => (),
         }
-        self.view = Some(view);
+        self.assignment = Some(assignment);
     }
 
-    fn follow_grant(&mut self, view: &ServiceAssignment, now: Timestamp) {
+    fn follow_grant(&mut self, assignment: &ServiceAssignment, now: Timestamp) {
         let Some(active) = &self.active else { return };
-        let same = view.change.as_ref().filter(|grant| grant.fence == active.grant.fence);
-        let Some(grant) = same else {
+        let current_grant = assignment.change.as_ref().filter(|grant| grant.fence == active.grant.fence);
+        let Some(grant) = current_grant else {
             // The slot was force-released and the maintenance is over, so no grant will restart the service.
-            if active.phase == PhaseKind::Parked && !view.parked && view.change.is_none() {
+            if active.phase == PhaseKind::Parked && !assignment.parked && assignment.change.is_none() {
                 self.enter(PhaseKind::Starting, now);
             }
             return;
@@ -206,7 +207,7 @@ impl FakeHost {
 
     /// Enters a phase and reports it.
     fn enter(&mut self, to: PhaseKind, now: Timestamp) {
-        let soak = self.view.as_ref().map_or(secs(5), |view| view.policy.soak);
+        let soak = self.assignment.as_ref().map_or(secs(5), |assignment| assignment.policy.soak);
         let Some(active) = &mut self.active else { return };
         let from = active.phase;
         let fence = active.grant.fence;
@@ -225,7 +226,7 @@ impl FakeHost {
             PhaseKind::Stuck => {
                 Report::Stuck { fence, failure: failure(from, "the old release is not healthy") }
             }
-            _ => Report::Moved { fence, from, to, reason: None },
+            _ => Report::PhaseChanged { fence, from, to, reason: None },
         };
         self.outbox.push_back(report);
     }
@@ -235,8 +236,8 @@ impl FakeHost {
         self.serving = serving;
         self.active = None;
         self.outbox.push_back(report);
-        if let Some(view) = &self.view {
-            self.staged.retain(|release| view.keep.contains(release));
+        if let Some(assignment) = &self.assignment {
+            self.staged.retain(|release| assignment.keep.contains(release));
         }
     }
 
@@ -258,8 +259,8 @@ impl FakeHost {
         if let Some((release, _)) = self.fetch.take_if(|(_, until)| *until <= now) {
             self.staged.insert(release);
         }
-        if self.quiet_until <= now {
-            self.quiet_until = NEVER;
+        if self.retry_at <= now {
+            self.retry_at = NEVER;
         }
     }
 
@@ -281,11 +282,11 @@ impl FakeHost {
             PhaseKind::Probing if to.as_ref().is_some_and(|to| self.behaviour.fails.contains(&to.id)) => {
                 let failure = failure(PhaseKind::Probing, "the probe answered 503");
                 self.outbox.push_back(Report::Failed { fence, failure });
-                let back = from.is_none() || fallback;
-                let to = if back { PhaseKind::Reverting } else { PhaseKind::Stuck };
+                let can_revert = from.is_none() || fallback;
+                let to = if can_revert { PhaseKind::Reverting } else { PhaseKind::Stuck };
                 let reports = self.outbox.len();
                 self.enter(to, now);
-                if back {
+                if can_revert {
                     self.outbox.truncate(reports);
                 }
             }
@@ -314,55 +315,58 @@ impl FakeHost {
     }
 
     fn request_start(&mut self, now: Timestamp) -> Option<Report> {
-        let grant = self.view.as_ref()?.change.clone()?;
+        let grant = self.assignment.as_ref()?.change.clone()?;
         let accepts_grant = |phase| matches!(phase, PhaseKind::Stuck | PhaseKind::Parked);
         let free = self.active.as_ref().is_none_or(|active| accepts_grant(active.phase));
-        if !free || self.begun.is_some_and(|begun| grant.fence <= begun) || self.quiet_until != NEVER {
+        if !free
+            || self.started_fence.is_some_and(|started_fence| grant.fence <= started_fence)
+            || self.retry_at != NEVER
+        {
             return None;
         }
         let fence = grant.fence;
-        let absent = grant.to.as_ref().is_some_and(|to| !grant.park && !self.staged.contains(&to.id));
-        if grant.revert || absent {
-            self.begun = Some(fence);
+        let is_unstaged = grant.to.as_ref().is_some_and(|to| !grant.park && !self.staged.contains(&to.id));
+        if grant.revert || is_unstaged {
+            self.started_fence = Some(fence);
             let reason = "not staged here, or not wanted any more".to_owned();
             self.outbox.push_back(Report::Abandoned { fence, reason });
             return self.outbox.front().cloned();
         }
-        let (_, late) = self.asked.unwrap_or_default();
+        let (_, late) = self.start_request.unwrap_or_default();
         let from = if late { PhaseKind::Draining } else { grant.phase };
-        self.asked = Some((now, late));
-        Some(Report::Moved { fence, from, to: PhaseKind::Draining, reason: None })
+        self.start_request = Some((now, late));
+        Some(Report::PhaseChanged { fence, from, to: PhaseKind::Draining, reason: None })
     }
 
     /// A report that corrects the fleet's view of this host, if that is out of date.
     fn correction(&mut self, now: Timestamp) -> Option<Report> {
-        let view = self.view.as_ref()?;
-        let is_wanted = |id: &ReleaseId| view.stage.iter().any(|release| release.id == *id);
-        let unreported = self.staged.iter().find(|id| !view.staged.contains(*id) && is_wanted(id));
+        let assignment = self.assignment.as_ref()?;
+        let is_wanted = |id: &ReleaseId| assignment.stage.iter().any(|release| release.id == *id);
+        let unreported = self.staged.iter().find(|id| !assignment.staged.contains(*id) && is_wanted(id));
         if let Some(release) = unreported {
             return Some(Report::Staged { release: release.clone() });
         }
-        let steady = self.active.is_none() && view.change.is_none();
-        if !steady || self.quiet_until != NEVER {
+        let steady = self.active.is_none() && assignment.change.is_none();
+        if !steady || self.retry_at != NEVER {
             return None;
         }
-        self.quiet_until = now + RESEND_DELAY;
-        if view.current != self.serving {
-            return Some(Report::Runs { release: self.serving.clone() });
+        self.retry_at = now + RESEND_DELAY;
+        if assignment.current != self.serving {
+            return Some(Report::CurrentRelease { release: self.serving.clone() });
         }
         let actual = if self.in_service { Availability::In } else { Availability::Out };
-        if view.availability != actual {
+        if assignment.availability != actual {
             let cause = self.cause;
-            let reason = "it was seen".to_owned();
+            let reason = "reported by its health check".to_owned();
             return Some(Report::Availability {
                 availability: actual,
                 cause,
                 reason,
                 tail: "".into(),
-                of: None,
+                release: None,
             });
         }
-        self.quiet_until = NEVER;
+        self.retry_at = NEVER;
         None
     }
 
@@ -373,13 +377,13 @@ impl FakeHost {
             self.outbox.pop_front();
             return;
         }
-        let Report::Moved { fence, .. } = report else { return };
-        let Some((asked, _)) = self.asked.take() else { return };
-        let grant = self.view.as_ref().and_then(|view| view.change.clone());
+        let Report::PhaseChanged { fence, .. } = report else { return };
+        let Some((sent_at, _)) = self.start_request.take() else { return };
+        let grant = self.assignment.as_ref().and_then(|assignment| assignment.change.clone());
         match (reply, grant) {
-            (Reply::Done, _) if now.since(asked) > REPLY_TTL => self.asked = Some((now, true)),
+            (Reply::Done, _) if now.since(sent_at) > REPLY_TTL => self.start_request = Some((now, true)),
             (Reply::Done, Some(grant)) if grant.fence == *fence => {
-                self.begun = Some(*fence);
+                self.started_fence = Some(*fence);
                 self.in_service = false;
                 self.active = Some(ActiveChange {
                     grant,
@@ -389,7 +393,7 @@ impl FakeHost {
             }
             // The fleet accepted the start, but has since withdrawn or replaced the grant.
             (Reply::Done, _) => (),
-            _ => self.quiet_until = now + RESEND_DELAY,
+            _ => self.retry_at = now + RESEND_DELAY,
         }
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{harness::SILENT_AFTER, script::release, walk::Walk};
 use crate::{
     HostId, Policy, ReleaseId, RolloutId,
-    fleet::{Act, Cause, Evidence, MigrationEnd, Request, Step, Verdict},
+    fleet::{Cause, Evidence, MigrationEnd, Mutation, Request, Step, Verdict},
     planner::Sightings,
     policy::{MigratePer, OnFailure},
 };
@@ -35,7 +35,7 @@ impl Walk {
             3..=5 => self.harness.silent.clear(),
             6 if self.rng.one_in(2) => {
                 self.harness.actors.retain(|actor| actor.host != host);
-                self.act(Act::Depart { host: host.clone(), evidence: Evidence::Terminated });
+                self.propose(Mutation::Depart { host: host.clone(), evidence: Evidence::Terminated });
             }
             7 if self.harness.actors.len() < 6 => self.join(),
             8 => self.harness.sightings = Sightings::new(SILENT_AFTER, self.harness.now),
@@ -53,7 +53,7 @@ impl Walk {
                 15 => actor.go_down(if actor.host.as_str().len() % 2 == 0 {
                     Cause::Release
                 } else {
-                    Cause::Surroundings
+                    Cause::Infrastructure
                 }),
                 _ => actor.recover_if_steady(),
             }
@@ -88,7 +88,7 @@ impl Walk {
             });
         }
         let service = self.web.clone();
-        self.act(Act::Plan { service, planned_at, steps });
+        self.propose(Mutation::Plan { service, planned_at, steps });
     }
 
     pub(super) fn send_random_request(&mut self) {
@@ -117,7 +117,7 @@ impl Walk {
             20 => Request::Drain { host },
             _ => Request::Admit { host },
         };
-        self.ask(request);
+        self.submit(request);
     }
 
     fn random_policy(&mut self) -> Policy {

@@ -5,7 +5,9 @@ use std::{collections::BTreeSet, time::Duration};
 use super::actor::FakeHost;
 use crate::{
     HostId, Revision, ServiceName, Timestamp,
-    fleet::{Act, Command, Declaration, Enrolment, Event, Fleet, Operator, Reply, Request, SUPPORTED_LEVEL},
+    fleet::{
+        Command, Declaration, Enrolment, Event, Fleet, Mutation, Operator, Reply, Request, SUPPORTED_LEVEL,
+    },
     planner::{Hold, Sightings, plan},
     time::WallTime,
 };
@@ -66,18 +68,18 @@ impl Harness {
             zone: None,
             declares: services.iter().map(|service| (service.clone(), declaration())).collect(),
             level: SUPPORTED_LEVEL,
-            obeyed: None,
+            ledger_incarnation: None,
             migrated: Default::default(),
             migrated_before: Default::default(),
             holdings: Default::default(),
             system: None,
         };
-        assert_eq!(self.apply(Act::Enrol(enrolment)), Reply::Done);
+        assert_eq!(self.apply(Mutation::Enrol(enrolment)), Reply::Done);
     }
 
-    pub(super) fn apply(&mut self, act: Act) -> Reply {
+    pub(super) fn apply(&mut self, mutation: Mutation) -> Reply {
         self.sequence += 1;
-        let command = Command { proposer: "play".into(), sequence: self.sequence, at: WallTime(0), act };
+        let command = Command { proposer: "test".into(), sequence: self.sequence, at: WallTime(0), mutation };
         let revision = Revision(self.fleet.revision.0 + 1);
         let reply = self.fleet.apply(revision, &command);
         crate::test_log::save(revision, &command);
@@ -88,9 +90,9 @@ impl Harness {
         reply
     }
 
-    pub(super) fn ask(&mut self, service: &ServiceName, request: Request) -> Reply {
+    pub(super) fn submit(&mut self, service: &ServiceName, request: Request) -> Reply {
         let by = Operator::new("ann", "because");
-        self.apply(Act::Ask { service: service.clone(), by, request })
+        self.apply(Mutation::Request { service: service.clone(), by, request })
     }
 
     /// Simulates a leader change, which discards all sightings.
@@ -104,12 +106,12 @@ impl Harness {
             let has_reported = self.run_hosts();
             self.sightings.observe(&self.fleet, self.now);
             let plan = plan(&self.fleet, &self.sightings, self.now);
-            let busy = has_reported || !plan.acts.is_empty();
+            let busy = has_reported || !plan.mutations.is_empty();
             self.holds = plan.holds;
             self.wake = plan.wake;
-            for act in plan.acts {
-                let reply = self.apply(act.clone());
-                assert!(round < 500, "livelock at {:?}: {act:?} got {reply:?}", self.now);
+            for mutation in plan.mutations {
+                let reply = self.apply(mutation.clone());
+                assert!(round < 500, "livelock at {:?}: {mutation:?} got {reply:?}", self.now);
             }
             if !busy {
                 return;
@@ -119,20 +121,20 @@ impl Harness {
 
     fn run_hosts(&mut self) -> bool {
         let mut has_reported = false;
-        for at in 0..self.actors.len() {
-            self.actors[at].tick(self.now);
-            let host = self.actors[at].host.clone();
-            let service = self.actors[at].service.clone();
+        for index in 0..self.actors.len() {
+            self.actors[index].tick(self.now);
+            let host = self.actors[index].host.clone();
+            let service = self.actors[index].service.clone();
             if self.silent.contains(&host) {
                 continue;
             }
             let mut assignment = self.fleet.assignment(&host);
-            let Some(view) = assignment.services.remove(&service) else { continue };
-            self.sightings.hear(&host, self.now);
-            self.actors[at].assign(view, self.now);
-            if let Some(report) = self.actors[at].next_report(self.now) {
-                let reply = self.apply(Act::Report { host, service, report: report.clone() });
-                self.actors[at].handle_reply(&report, &reply, self.now);
+            let Some(assigned) = assignment.services.remove(&service) else { continue };
+            self.sightings.record_report(&host, self.now);
+            self.actors[index].assign(assigned, self.now);
+            if let Some(report) = self.actors[index].next_report(self.now) {
+                let reply = self.apply(Mutation::Report { host, service, report: report.clone() });
+                self.actors[index].handle_reply(&report, &reply, self.now);
                 has_reported = true;
             }
         }
@@ -140,15 +142,15 @@ impl Harness {
     }
 
     /// The time of the next timer.
-    pub(super) fn next(&self) -> Option<Timestamp> {
-        let hosts = self.actors.iter().filter_map(FakeHost::next);
-        hosts.chain(self.wake).filter(|at| self.now < *at).min()
+    pub(super) fn next_deadline(&self) -> Option<Timestamp> {
+        let hosts = self.actors.iter().filter_map(FakeHost::next_deadline);
+        hosts.chain(self.wake).filter(|deadline| self.now < *deadline).min()
     }
 
     /// Advances to the next timer, or to `until` if that is earlier. Returns whether a timer was due.
     pub(super) fn step(&mut self, until: Timestamp) -> bool {
         self.run_until_idle();
-        let next = self.next().filter(|next| *next <= until);
+        let next = self.next_deadline().filter(|next| *next <= until);
         self.now = next.unwrap_or(until);
         self.run_until_idle();
         next.is_some()

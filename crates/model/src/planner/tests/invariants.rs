@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use crate::{
     Fence, HostId, ReleaseId, ServiceName,
     fleet::{
-        Act, Availability, Change, Fleet, Halting, HostService, Lock, MigrationEnd, MigrationLock,
-        MigrationState, Outcome, PartState, PhaseKind, Purpose, Report, Request, RolloutKind, RolloutPhase,
-        Service, Verdict,
+        Availability, Change, Fleet, HaltedPhase, HostService, Lock, MigrationEnd, MigrationLock,
+        MigrationState, Mutation, Outcome, PartState, PhaseKind, Purpose, Report, Request, RolloutKind,
+        RolloutPhase, Service, Verdict,
     },
 };
 
@@ -24,7 +24,7 @@ impl Snapshot {
         let service = fleet.services.get(name);
         Self {
             hosts: fleet
-                .declaring(name)
+                .hosts_declaring(name)
                 .map(|(host, host_service)| {
                     (
                         host.clone(),
@@ -38,13 +38,13 @@ impl Snapshot {
         }
     }
 
-    /// Checks the state after `act`.
-    pub(super) fn check(&self, fleet: &Fleet, name: &ServiceName, act: &Act) -> Result<(), String> {
+    /// Checks the state after `mutation`.
+    pub(super) fn check(&self, fleet: &Fleet, name: &ServiceName, mutation: &Mutation) -> Result<(), String> {
         let Some(service) = fleet.services.get(name) else { return Ok(()) };
-        for (host, host_service) in fleet.declaring(name) {
+        for (host, host_service) in fleet.hosts_declaring(name) {
             let before = self.hosts.get(host);
-            let (change, availability) =
-                before.map_or((None, Availability::Out), |(change, is, _)| (change.as_ref(), *is));
+            let (change, availability) = before
+                .map_or((None, Availability::Out), |(change, previous, _)| (change.as_ref(), *previous));
             let fence = |change: &Change| change.fence;
             if let Some(granted) = &host_service.change
                 && change.map(fence) != Some(granted.fence)
@@ -60,41 +60,42 @@ impl Snapshot {
                 && host_service.change.as_ref().map(fence) != Some(change.fence)
                 && change.phase != PhaseKind::Granted
                 && !(change.phase == PhaseKind::Stuck && host_service.change.is_some())
-                && !frees_slot(act, host, change.fence)
+                && !frees_slot(mutation, host, change.fence)
             {
-                return Err(format!("P5: {host} lost the slot of fence {} by {act:?}", change.fence));
+                return Err(format!("P5: {host} lost the slot of fence {} by {mutation:?}", change.fence));
             }
-            // A host stops counting toward capacity only if it reverts to no release, which requires that none has
-            // completed.
+            // A host stops counting toward capacity only if it reverts to running nothing. That is possible only
+            // before the service's first rollout has completed.
             let has_no_release = host_service.current.is_none() && service.last_completed().is_none();
             if before.is_some_and(|(_, _, counted)| *counted) && !host_service.counted && !has_no_release {
                 return Err(format!("P1: {host} no longer counts"));
             }
         }
-        self.migration(service, act)?;
-        self.rollouts(fleet, name, service)
+        self.check_migrations(service, mutation)?;
+        self.check_rollouts(fleet, name, service)
     }
 
-    /// Promise P2 (migrate once): a started migration is never retried automatically. Only its result, its host's
-    /// departure or an operator frees its lock.
-    fn migration(&self, service: &Service, act: &Act) -> Result<(), String> {
+    /// Promise P2 (migrate once): a started migration is never retried automatically. The migration lock is freed only
+    /// by the migration's result, by the departure of the lock's holder, or by an operator.
+    fn check_migrations(&self, service: &Service, mutation: &Mutation) -> Result<(), String> {
         let after = migrations(service);
         for (key, state) in &after {
             let before = self.migrations.get(key).unwrap_or(&MigrationState::Never);
             if let (MigrationState::Running { .. }, MigrationState::Never) = (before, state)
                 && !matches!(
-                    act,
-                    Act::Report {
+                    mutation,
+                    Mutation::Report {
                         report: Report::MigrationEnded { end: MigrationEnd::NotStarted { .. }, .. },
                         ..
                     }
                 )
             {
-                return Err(format!("P2: the migration {key:?} was forgotten by {act:?}"));
+                return Err(format!("P2: the migration {key:?} was forgotten by {mutation:?}"));
             }
-            let done = matches!(before, MigrationState::Failed { .. } | MigrationState::Unknown { .. });
-            if done && *state == MigrationState::Never && !allows_retry(act) {
-                return Err(format!("P2: the migration {key:?} may be retried after {act:?}"));
+            let needs_verdict =
+                matches!(before, MigrationState::Failed { .. } | MigrationState::Unknown { .. });
+            if needs_verdict && *state == MigrationState::Never && !allows_retry(mutation) {
+                return Err(format!("P2: the migration {key:?} may be retried after {mutation:?}"));
             }
             if *before == MigrationState::Succeeded && before != state {
                 return Err(format!("P2: the migration {key:?} had succeeded, and is {state}"));
@@ -106,9 +107,9 @@ impl Snapshot {
         }
         if let Some(lock) = &self.lock
             && service.migration_lock.as_ref() != Some(lock)
-            && !frees_migration(act, lock)
+            && !frees_migration(mutation, lock)
         {
-            return Err(format!("P5: {} lost the migration lock by {act:?}", lock.host));
+            return Err(format!("P5: {} lost the migration lock by {mutation:?}", lock.host));
         }
         let running = after.values().filter(|state| matches!(state, MigrationState::Running { .. })).count();
         if running != usize::from(service.migration_lock.is_some()) {
@@ -117,7 +118,7 @@ impl Snapshot {
         Ok(())
     }
 
-    fn rollouts(&self, fleet: &Fleet, name: &ServiceName, service: &Service) -> Result<(), String> {
+    fn check_rollouts(&self, fleet: &Fleet, name: &ServiceName, service: &Service) -> Result<(), String> {
         let last = service.last_completed().map(|release| &release.id);
         if last != self.completed.as_ref() {
             let proven = service.rollouts.values().rev().find(|rollout| {
@@ -134,7 +135,7 @@ impl Snapshot {
         let Some(active) = service.active() else { return Ok(()) };
         let target = active.target.as_ref().map(|target| &target.id);
         let is_quarantined = target.is_some_and(|target| service.quarantine.contains_key(target));
-        let stopped = matches!(active.phase, RolloutPhase::Halted { during: Halting::Rolling, .. });
+        let stopped = matches!(active.phase, RolloutPhase::Halted { during: HaltedPhase::Rolling, .. });
         if is_quarantined && !stopped {
             return Err(format!("P6: {} is {} with a quarantined target", active.id, active.phase));
         }
@@ -144,10 +145,10 @@ impl Snapshot {
         for (host, part) in &active.parts {
             let host_service = fleet.hosts.get(host).and_then(|record| record.services.get(name));
             let change = host_service.and_then(|host_service| host_service.change.as_ref());
-            let ours = change.is_some_and(|change| change.purpose == Purpose::Rollout(active.id));
+            let has_grant = change.is_some_and(|change| change.purpose == Purpose::Rollout(active.id));
             let is_consistent = match part.state {
-                PartState::Changing => ours,
-                PartState::Pending | PartState::Changed => !ours,
+                PartState::Changing => has_grant,
+                PartState::Pending | PartState::Changed => !has_grant,
                 PartState::Failed | PartState::Dropped => true,
             };
             if !is_consistent {
@@ -166,11 +167,11 @@ impl Snapshot {
 }
 
 fn migrations(service: &Service) -> BTreeMap<(ReleaseId, Option<HostId>), MigrationState> {
-    let each = |(release, known): (&ReleaseId, &std::sync::Arc<crate::fleet::Migrations>)| {
-        let states = known.states().map(|(host, state)| ((release.clone(), host.cloned()), state.clone()));
+    let entries = |(release, record): (&ReleaseId, &std::sync::Arc<crate::fleet::Migrations>)| {
+        let states = record.states().map(|(host, state)| ((release.clone(), host.cloned()), state.clone()));
         states.collect::<Vec<_>>()
     };
-    service.migrations.iter().flat_map(each).collect()
+    service.migrations.iter().flat_map(entries).collect()
 }
 
 /// Checks a new grant against promises P1 (capacity), P3 (migrated first), P6 (quarantine) and P9 (staged first).
@@ -192,7 +193,8 @@ fn check_grant(
     } else {
         policy.max_unavailable
     };
-    let counted = fleet.declaring(name).filter(|(_, host_service)| host_service.counts_toward_capacity());
+    let counted =
+        fleet.hosts_declaring(name).filter(|(_, host_service)| host_service.counts_toward_capacity());
     let taken = counted.filter(|(_, host_service)| host_service.change.is_some()).count();
     if host_service.counts_toward_capacity() && taken > slots.get() as usize {
         return Err(format!("P1: {taken} slots are taken of {slots}, the last by {host}"));
@@ -223,10 +225,10 @@ fn check_capacity(
     availability: Availability,
 ) -> Result<(), String> {
     let is_counted = fleet
-        .declaring(name)
+        .hosts_declaring(name)
         .any(|(other, host_service)| other == host && host_service.counts_toward_capacity());
     let out = fleet
-        .declaring(name)
+        .hosts_declaring(name)
         .filter(|(_, host_service)| host_service.counts_toward_capacity() && host_service.is_out())
         .count();
     let limit = service.policy.max_unavailable.get() as usize;
@@ -236,44 +238,44 @@ fn check_capacity(
     Ok(())
 }
 
-fn frees_slot(act: &Act, host: &HostId, of: Fence) -> bool {
-    match act {
-        Act::Report { host: reporter, report, .. } => {
+fn frees_slot(mutation: &Mutation, host: &HostId, slot_fence: Fence) -> bool {
+    match mutation {
+        Mutation::Report { host: reporter, report, .. } => {
             let fence = match report {
                 Report::Changed { fence } | Report::Reverted { fence } | Report::Abandoned { fence, .. } => {
                     fence
                 }
                 _ => return false,
             };
-            reporter == host && *fence == of
+            reporter == host && *fence == slot_fence
         }
-        Act::Depart { host: gone, .. } => gone == host,
-        Act::Ask { request: Request::BreakSlot { host: broken }, .. } => broken == host,
-        Act::Ask { request: Request::BreakGrant { lock: Lock::SlotOf(broken), fence }, .. } => {
-            broken == host && *fence == of
+        Mutation::Depart { host: gone, .. } => gone == host,
+        Mutation::Request { request: Request::BreakSlot { host: broken }, .. } => broken == host,
+        Mutation::Request { request: Request::BreakGrant { lock: Lock::SlotOf(broken), fence }, .. } => {
+            broken == host && *fence == slot_fence
         }
         _ => false,
     }
 }
 
-fn frees_migration(act: &Act, lock: &MigrationLock) -> bool {
-    match act {
-        Act::Report { host, report: Report::MigrationEnded { fence, .. }, .. } => {
+fn frees_migration(mutation: &Mutation, lock: &MigrationLock) -> bool {
+    match mutation {
+        Mutation::Report { host, report: Report::MigrationEnded { fence, .. }, .. } => {
             *host == lock.host && *fence == lock.fence
         }
-        Act::Depart { host, .. } => *host == lock.host,
-        Act::Ask { request: Request::BreakMigrationLock, .. } => true,
-        Act::Ask { request: Request::BreakGrant { lock: Lock::Migration, fence }, .. } => {
+        Mutation::Depart { host, .. } => *host == lock.host,
+        Mutation::Request { request: Request::BreakMigrationLock, .. } => true,
+        Mutation::Request { request: Request::BreakGrant { lock: Lock::Migration, fence }, .. } => {
             *fence == lock.fence
         }
         _ => false,
     }
 }
 
-fn allows_retry(act: &Act) -> bool {
+fn allows_retry(mutation: &Mutation) -> bool {
     matches!(
-        act,
-        Act::Ask {
+        mutation,
+        Mutation::Request {
             request: Request::ResolveMigration { verdict: Verdict::Retry, .. }
                 | Request::ReleaseQuarantine { .. },
             ..

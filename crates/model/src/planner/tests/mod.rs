@@ -46,10 +46,10 @@ scenarios! {
     joiner_after_all
     joiner_after_canary
     joiner_before_canary
-    joiner_behind_the_silent
+    joiner_while_a_host_is_silent
     joiner_of_first_rollout
     leader_change
-    leader_learns
+    new_leader_awaits_sightings
     migration
     migration_fails
     migration_holder_terminated
@@ -68,12 +68,12 @@ scenarios! {
     preview_first
     preview_held
     preview_in_mid_change
-    preview_in_the_way
+    preview_with_active_rollout
     push_behind_a_good_one
     queue
     queue_behind_roll_back
     restart
-    roll_back_that_is_spent
+    rollback_without_capacity
     roll_back_with_a_stuck_host
     rollback
     rolls_back_the_failed_first

@@ -15,8 +15,8 @@ fn needs_person(name: &str, commands: &str) -> bool {
 
 #[test]
 fn healthy_rollout_never_needs_a_person() {
-    for before in ["policy wave_soak=5s", "host h2 sick\nhost h3 sick\nhost h4 sick\nadvance 1s"] {
-        let mut harness = run_commands(&format!("fleet hosts=4 running=r1\n{before}\npush m2"));
+    for setup in ["policy wave_soak=5s", "host h2 sick\nhost h3 sick\nhost h4 sick\nadvance 1s"] {
+        let mut harness = run_commands(&format!("fleet hosts=4 running=r1\n{setup}\npush m2"));
         while harness.fleet.services.values().any(|service| service.active.is_some()) {
             harness.run_until_idle();
             assert!(harness.holds.iter().all(|(hold, _)| !hold.needs_person), "{:?}", harness.holds);
@@ -63,17 +63,18 @@ fn budget_spent_by_broken_hosts_needs_a_person() {
 
 #[test]
 fn endless_retries_keep_needing_a_person() {
-    let after = |seconds: u32| {
+    let needs_person_after = |seconds: u32| {
         let harness =
+            // `balks=99` makes the host's next 99 drains fail.
             run_commands(&format!("fleet running=r1\nhost h1 balks=99\npush r2\nadvance {seconds}s"));
         harness.holds.iter().any(|(hold, _)| hold.needs_person)
     };
-    assert!(!after(5));
-    assert!((120..200).all(after));
+    assert!(!needs_person_after(5));
+    assert!((120..200).all(needs_person_after));
 }
 
 #[test]
-fn host_that_joins_far_beyond_its_deadline_is_stalled() {
+fn host_far_beyond_its_join_deadline_is_stalled() {
     let harness = run_commands("fleet running=r1\npush r2\nadvance 5s");
     let changing = &harness.holds[0].0;
     let policy = Policy::default();

@@ -8,73 +8,79 @@ use crate::{
     fleet::{EventKind, Outcome, Reply, Request, RolloutPhase},
     planner::{
         Preview,
-        preview::{End, MigrationAhead, Push, Start, Turn, preview, preview_with_limit},
+        preview::{End, MigrationForecast, Push, Start, Turn, preview, preview_with_limit},
     },
 };
 
-/// Renders a preview for the scenario files.
+/// Renders a preview for the scenario files. In the output, "up to date" lists the hosts that already run the release,
+/// "against it" introduces a hold, and "ends: blocked" means that the rollout would be held at that point.
 pub(super) fn render(preview: &Preview) -> String {
     let mut text = String::new();
-    let ahead = &preview.ahead;
-    let begins = match ahead.start {
+    let forecast = &preview.forecast;
+    let begins = match forecast.start {
         Start::Now => "begins at once".to_owned(),
         Start::Joins { rollout } => format!("joins {rollout}"),
         Start::Supersedes { rollout } => format!("supersedes {rollout} once it is staged"),
         Start::Waits { rollout } => format!("waits for {rollout}"),
     };
-    let replaces = ahead.replaces.map_or(String::new(), |rollout| format!(", in place of {rollout}"));
+    let replaces = forecast.replaces.map_or(String::new(), |rollout| format!(", in place of {rollout}"));
     let _ = writeln!(text, "{begins}{replaces}");
     let hosts = |hosts: &[HostId]| hosts.iter().map(HostId::as_str).collect::<Vec<_>>().join(", ");
-    let named = |hosts: &[(HostId, String)]| {
+    let with_reasons = |hosts: &[(HostId, String)]| {
         hosts.iter().map(|(host, why)| format!("{host} ({why})")).collect::<Vec<_>>().join(", ")
     };
-    let busy: Vec<_> = ahead.busy.iter().map(|(host, phase)| (host.clone(), phase.to_string())).collect();
-    for (what, list) in [
-        ("out", named(&ahead.out)),
-        ("busy", named(&busy)),
-        ("there", hosts(&ahead.there)),
-        ("fetch", hosts(&ahead.fetch)),
-        ("left out", named(&ahead.left_out)),
+    let busy: Vec<_> = forecast.busy.iter().map(|(host, phase)| (host.clone(), phase.to_string())).collect();
+    for (label, list) in [
+        ("out", with_reasons(&forecast.unavailable)),
+        ("busy", with_reasons(&busy)),
+        ("up to date", hosts(&forecast.up_to_date)),
+        ("fetch", hosts(&forecast.fetch)),
+        ("left out", with_reasons(&forecast.skipped)),
     ] {
         if !list.is_empty() {
-            let _ = writeln!(text, "{what}: {list}");
+            let _ = writeln!(text, "{label}: {list}");
         }
     }
-    match &ahead.migration {
-        MigrationAhead::NotNeeded => (),
-        MigrationAhead::Done => text.push_str("migration: done before\n"),
-        MigrationAhead::NotReached => text.push_str("migration: not reached\n"),
-        MigrationAhead::Runs { per, hosts: on } => {
-            let _ = writeln!(text, "migration: per {per:?} on {}", hosts(on));
+    match &forecast.migration {
+        MigrationForecast::NotNeeded => (),
+        MigrationForecast::Done => text.push_str("migration: done before\n"),
+        MigrationForecast::NotReached => text.push_str("migration: not reached\n"),
+        MigrationForecast::Runs { per, hosts: migrating } => {
+            let _ = writeln!(text, "migration: per {per:?} on {}", hosts(migrating));
         }
     }
-    for wave in &ahead.waves {
+    for wave in &forecast.waves {
         let canary = if wave.canary { " (canary)" } else { "" };
-        let turns: Vec<String> = wave.turns.iter().map(|each| turn(each, ahead.max_unavailable)).collect();
+        let turns: Vec<String> =
+            wave.turns.iter().map(|each| render_turn(each, forecast.max_unavailable)).collect();
         let soak = if wave.soak.is_zero() { String::new() } else { format!("; soaks {:?}", wave.soak) };
         let _ = writeln!(text, "wave {}{canary}: {}{soak}", wave.number + 1, turns.join("; "));
         if !wave.waiting.is_empty() {
-            let _ = writeln!(text, "no turn: {}", hosts(&wave.waiting));
+            let _ = writeln!(text, "waiting: {}", hosts(&wave.waiting));
         }
     }
     for (hold, ends_in) in &preview.holds {
         let ends = ends_in.map_or(String::new(), |left| format!(", for {left:?}"));
-        let _ = writeln!(text, "against it: {}{ends}", hold.why);
+        let _ = writeln!(text, "blocked by: {}{ends}", hold.why);
     }
-    let _ = match &ahead.end {
-        End::Over(outcome) => writeln!(text, "ends: {}", outcome.word()),
-        End::Held => writeln!(text, "waits there"),
-        End::Cut => writeln!(text, "cut short"),
+    let _ = match &forecast.end {
+        End::Finished(outcome) => writeln!(text, "ends: {}", outcome.label()),
+        End::Held => writeln!(text, "ends: blocked"),
+        End::Truncated => writeln!(text, "cut short"),
     };
     text
 }
 
-fn turn(turn: &Turn, limit: u32) -> String {
-    let host = |going: &crate::planner::preview::TurnHost| {
-        if going.sick { format!("{} (sick)", going.host) } else { going.host.to_string() }
+fn render_turn(turn: &Turn, limit: u32) -> String {
+    let host = |entry: &crate::planner::preview::TurnHost| {
+        if entry.already_unavailable {
+            format!("{} (already unavailable)", entry.host)
+        } else {
+            entry.host.to_string()
+        }
     };
     let hosts: Vec<String> = turn.hosts.iter().map(host).collect();
-    format!("{} with {} of {limit} out", hosts.join(", "), turn.out)
+    format!("{} with {} of {limit} out", hosts.join(", "), turn.unavailable)
 }
 
 pub(super) fn render_push(
@@ -91,24 +97,24 @@ pub(super) fn render_push(
 
 /// The predicted hosts of each wave, and the predicted order of grants.
 fn predicted_order(preview: &Preview) -> (Vec<Vec<HostId>>, Vec<HostId>) {
-    let waves = &preview.ahead.waves;
+    let waves = &preview.forecast.waves;
     let turns = |wave: &crate::planner::preview::Wave| {
-        wave.turns.iter().flat_map(|turn| turn.hosts.iter().map(|going| going.host.clone())).collect()
+        wave.turns.iter().flat_map(|turn| turn.hosts.iter().map(|entry| entry.host.clone())).collect()
     };
-    let in_turn: Vec<Vec<HostId>> = waves.iter().map(turns).collect();
-    let sorted = in_turn.iter().map(|wave| {
+    let grant_order: Vec<Vec<HostId>> = waves.iter().map(turns).collect();
+    let sorted = grant_order.iter().map(|wave| {
         let mut wave = wave.clone();
         wave.sort();
         wave
     });
-    (sorted.collect(), in_turn.concat())
+    (sorted.collect(), grant_order.concat())
 }
 
 /// The actual hosts of each wave, and the actual order of grants.
 fn actual_order(harness: &Harness, rollout: crate::RolloutId) -> (Vec<Vec<HostId>>, Vec<HostId>) {
-    let ours =
+    let rollout_events =
         || harness.events.iter().map(|(_, event)| event).filter(|event| event.rollout == Some(rollout));
-    let waves = ours().filter_map(|event| match &event.kind {
+    let waves = rollout_events().filter_map(|event| match &event.kind {
         EventKind::WaveStarted { hosts, .. } => {
             let mut hosts = hosts.clone();
             hosts.sort();
@@ -116,7 +122,7 @@ fn actual_order(harness: &Harness, rollout: crate::RolloutId) -> (Vec<Vec<HostId
         }
         _ => None,
     });
-    let granted = ours().filter(|event| matches!(event.kind, EventKind::Granted { .. }));
+    let granted = rollout_events().filter(|event| matches!(event.kind, EventKind::Granted { .. }));
     (waves.collect(), granted.filter_map(|event| event.host.clone()).collect())
 }
 
@@ -127,19 +133,19 @@ fn large_preview_is_marked_as_truncated() {
     let r2 = script::release("r2");
     let options = Default::default();
     let push = || Push { service: &web, release: &r2, policy: None, options: &options };
-    let cut =
+    let truncated =
         preview_with_limit(600, &harness.fleet, &harness.sightings, harness.now, push(), push().service)
             .unwrap();
-    assert_eq!(cut.ahead.end, End::Cut);
-    let whole =
+    assert_eq!(truncated.forecast.end, End::Truncated);
+    let full =
         preview_with_limit(30 * 200, &harness.fleet, &harness.sightings, harness.now, push(), push().service)
             .unwrap();
-    assert_eq!(whole.ahead.end, End::Over(Outcome::Completed));
+    assert_eq!(full.forecast.end, End::Finished(Outcome::Completed));
     let turns = |predicted: &Preview| {
-        predicted.ahead.waves.iter().flat_map(|wave| wave.turns.clone()).collect::<Vec<_>>()
+        predicted.forecast.waves.iter().flat_map(|wave| wave.turns.clone()).collect::<Vec<_>>()
     };
     assert!(
-        !turns(&cut).is_empty() && turns(&whole).starts_with(&turns(&cut)),
+        !turns(&truncated).is_empty() && turns(&full).starts_with(&turns(&truncated)),
         "the truncated preview is a prefix of the full one"
     );
 }
@@ -171,19 +177,19 @@ fn preview_matches_the_actual_rollout() {
                         provenance: Default::default(),
                         options: Default::default(),
                     };
-                    let Reply::Accepted(rollout) = harness.ask(&web, push) else { panic!("not accepted") };
+                    let Reply::Accepted(rollout) = harness.submit(&web, push) else { panic!("not accepted") };
                     let until = now + std::time::Duration::from_secs(7200);
                     while harness.fleet.services[&web].active.is_some() && harness.now < until {
                         harness.step(until);
                     }
                     let actual = &harness.fleet.services[&web].rollouts[&rollout];
-                    let setting = format!("{fleet}push {name}\n{}", self::render(&predicted));
-                    assert_eq!(predicted_order(&predicted), actual_order(&harness, rollout), "{setting}");
+                    let context = format!("{fleet}push {name}\n{}", self::render(&predicted));
+                    assert_eq!(predicted_order(&predicted), actual_order(&harness, rollout), "{context}");
                     let RolloutPhase::Ended { outcome } = &actual.phase else {
-                        assert_eq!(predicted.ahead.end, End::Held, "{setting}");
+                        assert_eq!(predicted.forecast.end, End::Held, "{context}");
                         continue;
                     };
-                    assert_eq!(predicted.ahead.end, End::Over(outcome.clone()), "{setting}");
+                    assert_eq!(predicted.forecast.end, End::Finished(outcome.clone()), "{context}");
                 }
             }
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::{harness::Harness, script::release};
 use crate::{
     Fence, HostId, Policy, Revision, ServiceName,
-    fleet::{Act, Command, Fleet, PhaseKind, Report, Request, RolloutPhase},
+    fleet::{Command, Fleet, Mutation, PhaseKind, Report, Request, RolloutPhase},
     planner::plan,
     time::WallTime,
 };
@@ -34,17 +34,17 @@ impl Leader {
         for number in 0..hosts {
             let host: HostId = format!("i-0123456789abcd{number:04}").parse().unwrap();
             harness.enrol(&host, std::slice::from_ref(&web), 80);
-            harness.sightings.hear(&host, harness.now);
+            harness.sightings.record_report(&host, harness.now);
         }
         let fleet = Arc::new(harness.fleet.clone());
         Self { harness, fleet, web, entries: 0 }
     }
 
-    fn apply(&mut self, proposer: &str, act: Act) {
+    fn apply(&mut self, proposer: &str, mutation: Mutation) {
         self.entries += 1;
         let proposer = proposer.to_owned();
         let at = WallTime(0);
-        let command = Command { proposer, sequence: self.entries, at, act };
+        let command = Command { proposer, sequence: self.entries, at, mutation };
         let reader = self.fleet.clone();
         let revision = Revision(self.fleet.revision.0 + 1);
         Arc::make_mut(&mut self.fleet).apply(revision, &command);
@@ -55,15 +55,15 @@ impl Leader {
         loop {
             self.harness.sightings.observe(&self.fleet, self.harness.now);
             let plan = plan(&self.fleet, &self.harness.sightings, self.harness.now);
-            if plan.acts.is_empty() {
+            if plan.mutations.is_empty() {
                 return;
             }
-            plan.acts.into_iter().for_each(|act| self.apply("leader", act));
+            plan.mutations.into_iter().for_each(|mutation| self.apply("leader", mutation));
         }
     }
 
     fn report(&mut self, host: &HostId, report: Report) {
-        self.apply(host.as_str(), Act::Report { host: host.clone(), service: self.web.clone(), report });
+        self.apply(host.as_str(), Mutation::Report { host: host.clone(), service: self.web.clone(), report });
         self.plan();
     }
 
@@ -77,21 +77,22 @@ impl Leader {
             provenance: Default::default(),
             options: Default::default(),
         };
-        self.apply("ci", Act::Ask { service: self.web.clone(), by: Default::default(), request });
+        self.apply("ci", Mutation::Request { service: self.web.clone(), by: Default::default(), request });
         self.plan();
         for host in self.fleet.hosts.keys().cloned().collect::<Vec<_>>() {
             self.report(&host, Report::Staged { release: release(name).id });
         }
         loop {
-            let busy = self.fleet.declaring(&self.web);
-            let busy = busy.filter_map(|(host, here)| Some((host.clone(), here.change.as_ref()?.fence)));
+            let busy = self.fleet.hosts_declaring(&self.web);
+            let busy = busy
+                .filter_map(|(host, host_service)| Some((host.clone(), host_service.change.as_ref()?.fence)));
             let busy: Vec<(HostId, Fence)> = busy.collect();
             if busy.is_empty() {
                 break;
             }
             for (from, to) in STEPS {
                 for (host, fence) in &busy {
-                    self.report(host, Report::Moved { fence: *fence, from, to, reason: None });
+                    self.report(host, Report::PhaseChanged { fence: *fence, from, to, reason: None });
                 }
             }
             for (host, fence) in &busy {
@@ -127,11 +128,11 @@ fn state_copy_shares_unchanged_records() {
     let before = leader.fleet.clone();
     let host = before.hosts.keys().next().unwrap().clone();
     let availability = crate::fleet::Availability::Out;
-    let cause = crate::fleet::Cause::Surroundings;
+    let cause = crate::fleet::Cause::Infrastructure;
     let service = leader.web.clone();
     let reason = "unplugged".into();
-    let report = Report::Availability { availability, cause, reason, tail: "".into(), of: None };
-    leader.apply(host.as_str(), Act::Report { host: host.clone(), service, report });
+    let report = Report::Availability { availability, cause, reason, tail: "".into(), release: None };
+    leader.apply(host.as_str(), Mutation::Report { host: host.clone(), service, report });
     let after = &leader.fleet;
     let copied: Vec<&HostId> =
         before.hosts.keys().filter(|id| !Arc::ptr_eq(&before.hosts[*id], &after.hosts[*id])).collect();

@@ -8,8 +8,10 @@ use super::{
 };
 use crate::{
     HostId, Policy, Release, ServiceName, Timestamp,
-    fleet::{Act, Availability, Cause, Event, EventKind, Evidence, MigrationEnd, Reply, Request, Verdict},
-    planner::{Hold, Why},
+    fleet::{
+        Availability, Cause, Event, EventKind, Evidence, MigrationEnd, Mutation, Reply, Request, Verdict,
+    },
+    planner::{Hold, HoldReason},
     policy::{MigratePer, OnFailure},
 };
 
@@ -33,17 +35,17 @@ pub(super) fn check(name: &str, text: &str) {
 fn run(text: &str) -> String {
     let mut out = String::new();
     let mut script = Script::new();
-    let mut expected = false;
+    let mut in_expected_output = false;
     let mut result = String::new();
     for line in text.lines() {
         match line {
             "----" => {
                 let _ = writeln!(out, "----\n{result}");
-                expected = true;
+                in_expected_output = true;
                 result = String::new();
             }
-            "" => expected = false,
-            _ if expected => (),
+            "" => in_expected_output = false,
+            _ if in_expected_output => (),
             comment if comment.starts_with('#') => {
                 let _ = writeln!(out, "{line}");
             }
@@ -116,19 +118,19 @@ impl Script {
     }
 
     fn command(&mut self, line: &str, out: &mut String) {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        match words[..] {
-            ["fleet", ref options @ ..] => self.fleet(options),
+        let args: Vec<&str> = line.split_whitespace().collect();
+        match args[..] {
+            ["fleet", ref options @ ..] => self.create_fleet(options),
             ["verbose"] => self.verbose = true,
             ["service", name] => self.service = name.parse().unwrap(),
             ["policy", ref options @ ..] => {
                 let mut policy = self.harness.fleet.services[&self.service].policy.clone();
                 for option in options {
-                    set(&mut policy, option);
+                    set_option(&mut policy, option);
                 }
-                self.ask(Request::SetPolicy { policy }, out);
+                self.submit(Request::SetPolicy { policy }, out);
             }
-            ["host", name, ref behaviour @ ..] => self.host(&host(name), behaviour),
+            ["host", name, ref behaviour @ ..] => self.configure_host(&host(name), behaviour),
             ["join", name] => self.harness.join(&host(name), &self.services.clone(), 80),
             ["join", name, port] => {
                 self.harness.join(&host(name), &self.services.clone(), port.parse().unwrap());
@@ -137,7 +139,7 @@ impl Script {
                 self.harness.enrol(&host(name), &self.services.clone(), port.parse().unwrap());
             }
             ["terminate", name] => {
-                self.harness.apply(Act::Depart { host: host(name), evidence: Evidence::Terminated });
+                self.harness.apply(Mutation::Depart { host: host(name), evidence: Evidence::Terminated });
                 self.harness.actors.retain(|actor| actor.host != host(name));
             }
             ["leader"] => self.harness.change_leader(),
@@ -147,7 +149,7 @@ impl Script {
             ["holds"] => self.all_holds(out),
             ["preview", name, ref options @ ..] => {
                 let mut policy = self.harness.fleet.services[&self.service].policy.clone();
-                options.iter().for_each(|option| set(&mut policy, option));
+                options.iter().for_each(|option| set_option(&mut policy, option));
                 self.harness.run_until_idle();
                 let events = self.harness.events.len();
                 out.push_str(&preview::render_push(
@@ -158,12 +160,12 @@ impl Script {
                 ));
                 assert_eq!(self.harness.events.len(), events, "a preview records no events");
             }
-            _ => self.ask(request(&words), out),
+            _ => self.submit(parse_request(&args), out),
         }
         self.render(out);
     }
 
-    fn fleet(&mut self, options: &[&str]) {
+    fn create_fleet(&mut self, options: &[&str]) {
         let mut policy = Policy::default();
         let mut hosts = 3;
         let mut running = None;
@@ -175,16 +177,16 @@ impl Script {
                     self.services = names.split(',').map(|name| name.parse().unwrap()).collect();
                     self.service = self.services[0].clone();
                 }
-                _ => set(&mut policy, option),
+                _ => set_option(&mut policy, option),
             }
         }
         for number in 1..=hosts {
             self.harness.join(&host(&format!("h{number}")), &self.services.clone(), 80);
         }
         for service in self.services.clone() {
-            self.harness.ask(&service, Request::SetPolicy { policy: policy.clone() });
+            self.harness.submit(&service, Request::SetPolicy { policy: policy.clone() });
             if let Some(name) = running {
-                self.harness.ask(&service, push(name));
+                self.harness.submit(&service, push(name));
                 self.advance(Duration::from_secs(3600), true);
             }
         }
@@ -193,7 +195,7 @@ impl Script {
         self.began = self.harness.now;
     }
 
-    fn host(&mut self, host: &HostId, behaviour: &[&str]) {
+    fn configure_host(&mut self, host: &HostId, behaviour: &[&str]) {
         for word in behaviour {
             let (key, value) = word.split_once('=').unwrap_or((word, ""));
             match key {
@@ -213,7 +215,7 @@ impl Script {
                             "unstuck" => behaviour.stuck = false,
                             "balks" => behaviour.drain_failures = value.parse().unwrap(),
                             "dies" => actor.go_down(Cause::Release),
-                            "sick" => actor.go_down(Cause::Surroundings),
+                            "sick" => actor.go_down(Cause::Infrastructure),
                             "well" => actor.recover(),
                             _ => panic!("unknown host behaviour {word:?}"),
                         }
@@ -223,8 +225,8 @@ impl Script {
         }
     }
 
-    fn ask(&mut self, request: Request, out: &mut String) {
-        match self.harness.ask(&self.service.clone(), request) {
+    fn submit(&mut self, request: Request, out: &mut String) {
+        match self.harness.submit(&self.service.clone(), request) {
             Reply::Refused(refusal) => {
                 let _ = writeln!(out, "refused: {refusal}");
             }
@@ -240,18 +242,18 @@ impl Script {
         let until = self.harness.now + time;
         loop {
             self.harness.run_until_idle();
-            self.note_holds();
+            self.log_new_holds();
             let idle = self.harness.fleet.services.values().all(|service| service.active.is_none());
             if (to_end && idle) || until <= self.harness.now {
                 return;
             }
             self.harness.step(until);
-            self.note_holds();
+            self.log_new_holds();
         }
     }
 
     /// Logs each hold when it first appears.
-    fn note_holds(&mut self) {
+    fn log_new_holds(&mut self) {
         let present: Vec<Hold> = self.harness.holds.iter().map(|(hold, _)| hold.clone()).collect();
         for hold in &present {
             let same = |other: &&Hold| {
@@ -266,7 +268,10 @@ impl Script {
                     service: Some(hold.service.clone()),
                     rollout: None,
                     host: None,
-                    kind: EventKind::Asked { what: format!("hold: {}", hold.why), by: Default::default() },
+                    kind: EventKind::OperatorAction {
+                        action: format!("hold: {}", hold.why),
+                        by: Default::default(),
+                    },
                 };
                 self.harness.events.push((self.harness.now, event));
             }
@@ -277,7 +282,7 @@ impl Script {
     fn render(&mut self, out: &mut String) {
         for (at, event) in std::mem::take(&mut self.harness.events) {
             let quiet = match event.kind {
-                EventKind::HostMoved { .. } | EventKind::Staged { .. } => !self.verbose,
+                EventKind::HostPhaseChanged { .. } | EventKind::Staged { .. } => !self.verbose,
                 EventKind::Rebuilt { .. } | EventKind::LevelRaised { .. } => true,
                 _ => false,
             };
@@ -319,25 +324,27 @@ impl Script {
                 let target = rollout.target.as_ref().map_or("nothing", |release| release.id.as_str());
                 let _ = writeln!(out, "rollout to {target}: {}{code}", rollout.phase);
             }
-            for (host, here) in self.harness.fleet.declaring(name) {
-                let release = here.current_id().map_or("nothing", crate::ReleaseId::as_str);
-                let change =
-                    here.change.as_ref().map_or(String::new(), |change| format!(", {}", change.phase));
-                let out_of = if here.availability == Availability::In { "in" } else { "not in" };
-                let _ = writeln!(out, "{host}: {release}, {out_of} service{change}");
+            for (host, host_service) in self.harness.fleet.hosts_declaring(name) {
+                let release = host_service.current_id().map_or("nothing", crate::ReleaseId::as_str);
+                let change = host_service
+                    .change
+                    .as_ref()
+                    .map_or(String::new(), |change| format!(", {}", change.phase));
+                let state = if host_service.availability == Availability::In { "in" } else { "not in" };
+                let _ = writeln!(out, "{host}: {release}, {state} service{change}");
             }
         }
     }
 }
 
 /// Whether to log a hold. Routine holds that occur at every step are omitted.
-fn is_notable(why: &Why) -> bool {
+fn is_notable(why: &HoldReason) -> bool {
     !matches!(
         why,
-        Why::Changing { .. }
-            | Why::Staging { trouble: None, .. }
-            | Why::NoFreeSlot { .. }
-            | Why::Migrating { .. }
+        HoldReason::Changing { .. }
+            | HoldReason::Staging { error: None, .. }
+            | HoldReason::NoFreeSlot { .. }
+            | HoldReason::Migrating { .. }
     )
 }
 
@@ -351,7 +358,7 @@ fn migration_end(word: &str) -> MigrationEnd {
     }
 }
 
-fn set(policy: &mut Policy, option: &str) {
+fn set_option(policy: &mut Policy, option: &str) {
     let (key, value) = option.split_once('=').unwrap();
     let number = || value.parse().unwrap();
     match key {
@@ -369,8 +376,8 @@ fn set(policy: &mut Policy, option: &str) {
     }
 }
 
-fn request(words: &[&str]) -> Request {
-    match *words {
+fn parse_request(args: &[&str]) -> Request {
+    match *args {
         ["push", name] => push(name),
         ["rollback"] => Request::Rollback,
         ["restart"] => Request::Restart,
@@ -392,7 +399,7 @@ fn request(words: &[&str]) -> Request {
         ["include", name] => Request::Include { host: host(name) },
         ["drain", name] => Request::Drain { host: host(name) },
         ["admit", name] => Request::Admit { host: host(name) },
-        _ => panic!("no such command: {words:?}"),
+        _ => panic!("no such command: {args:?}"),
     }
 }
 

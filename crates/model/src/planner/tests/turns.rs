@@ -4,10 +4,11 @@ use super::{harness::Harness, script::run_commands};
 use crate::{
     HostId, Timestamp,
     fleet::{
-        Act, Availability, Cause, EventKind, Fleet, PartState, PhaseKind, Report, Request, RolloutPhase, Step,
+        Availability, Cause, EventKind, Fleet, Mutation, PartState, PhaseKind, Report, Request, RolloutPhase,
+        Step,
     },
     planner::{
-        Hold, Plan, Why,
+        Hold, HoldReason, Plan,
         budget::{CapacityBudget, CapacityLimit},
         plan,
     },
@@ -20,8 +21,8 @@ fn host(name: &str) -> HostId {
 
 /// All service steps that the plan proposes.
 fn steps(plan: &Plan) -> Vec<Step> {
-    let planned = plan.acts.iter().filter_map(|act| match act {
-        Act::Plan { steps, .. } => Some(steps.clone()),
+    let planned = plan.mutations.iter().filter_map(|mutation| match mutation {
+        Mutation::Plan { steps, .. } => Some(steps.clone()),
         _ => None,
     });
     planned.flatten().collect()
@@ -33,26 +34,26 @@ fn plan_now(harness: &Harness) -> Plan {
 
 fn send_report(harness: &mut Harness, name: &str, report: Report) {
     let service = "web".parse().unwrap();
-    harness.apply(Act::Report { host: host(name), service, report });
+    harness.apply(Mutation::Report { host: host(name), service, report });
 }
 
 fn report_unavailable(harness: &mut Harness, name: &str) {
     let availability = Availability::Out;
-    let cause = Cause::Surroundings;
+    let cause = Cause::Infrastructure;
     send_report(
         harness,
         name,
-        Report::Availability { availability, cause, reason: "ill".into(), tail: "".into(), of: None },
+        Report::Availability { availability, cause, reason: "ill".into(), tail: "".into(), release: None },
     );
 }
 
 fn budget(fleet: &Fleet) -> CapacityBudget {
     let name = "web".parse().unwrap();
-    CapacityBudget::new(&fleet.declaring(&name).collect::<Vec<_>>(), &fleet.services[&name])
+    CapacityBudget::new(&fleet.hosts_declaring(&name).collect::<Vec<_>>(), &fleet.services[&name])
 }
 
 #[test]
-fn budget_applies_even_with_spare_slots() {
+fn budget_applies_even_with_free_slots() {
     let harness = run_commands("fleet hosts=3 running=r1 max_unavailable=1");
     let host_service = |name: &str| &harness.fleet.hosts[&host(name)].services[&"web".parse().unwrap()];
     let mut budget = budget(&harness.fleet);
@@ -63,7 +64,7 @@ fn budget_applies_even_with_spare_slots() {
 #[test]
 fn unavailable_host_does_not_block_itself() {
     let mut harness = run_commands("fleet hosts=3 running=r1 max_unavailable=1");
-    harness.apply(Act::Silent { host: host("h1") });
+    harness.apply(Mutation::MarkSilent { host: host("h1") });
     let host_service = &harness.fleet.hosts[&host("h1")].services[&"web".parse().unwrap()];
     assert_eq!(host_service.availability, Availability::Unknown);
     assert_eq!(budget(&harness.fleet).take(&host("h1"), host_service, 1), Ok(()));
@@ -79,25 +80,30 @@ fn hosts_on_the_failed_release_roll_back_first() {
     assert_eq!(current(&harness, "h1"), "r2");
     // Another release was started manually on `h0` after it joined.
     harness.enrol(&host("h0"), std::slice::from_ref(&web), 80);
-    send_report(&mut harness, "h0", Report::Runs { release: Some(super::script::release("r0")) });
+    send_report(&mut harness, "h0", Report::CurrentRelease { release: Some(super::script::release("r0")) });
     let availability = Availability::In;
-    let cause = Cause::Surroundings;
-    let serves =
-        Report::Availability { availability, cause, reason: "it was seen".into(), tail: "".into(), of: None };
-    send_report(&mut harness, "h0", serves);
-    harness.sightings.hear(&host("h0"), harness.now);
-    harness.ask(&web, Request::Abort { leave: false });
+    let cause = Cause::Infrastructure;
+    let in_service = Report::Availability {
+        availability,
+        cause,
+        reason: "reported by its health check".into(),
+        tail: "".into(),
+        release: None,
+    };
+    send_report(&mut harness, "h0", in_service);
+    harness.sightings.record_report(&host("h0"), harness.now);
+    harness.submit(&web, Request::Abort { leave: false });
     for name in ["h0", "h1", "h2", "h3"] {
         send_report(&mut harness, name, Report::Staged { release: "r1".parse().unwrap() });
     }
-    let change = |name: &str| harness.fleet.hosts[&host(name)].services[&web].change.is_some();
+    let is_changing = |name: &str| harness.fleet.hosts[&host(name)].services[&web].change.is_some();
     let first = steps(&plan_now(&harness)).into_iter().find_map(|step| match step {
         Step::StartWave { hosts, .. } => Some(hosts),
         _ => None,
     });
     let first: Vec<String> =
         first.expect("a wave should be planned").iter().map(ToString::to_string).collect();
-    let free: Vec<&str> = first.iter().map(String::as_str).filter(|name| !change(name)).collect();
+    let free: Vec<&str> = first.iter().map(String::as_str).filter(|name| !is_changing(name)).collect();
     assert_eq!(free, ["h1", "h0"], "{first:?}");
 }
 
@@ -120,7 +126,7 @@ fn rollback_uses_a_single_wave() {
 #[test]
 fn rollout_without_hosts_is_held() {
     let harness = run_commands("fleet hosts=1 running=r1\npush r2\nadvance 5s\nterminate h1\nadvance 1s");
-    assert!(harness.holds.iter().any(|(hold, _)| hold.why == Why::NoHosts), "{:?}", harness.holds);
+    assert!(harness.holds.iter().any(|(hold, _)| hold.why == HoldReason::NoHosts), "{:?}", harness.holds);
 }
 
 #[test]
@@ -139,7 +145,7 @@ fn rollback_with_a_stuck_host_still_waits_for_budget() {
     let until = Timestamp(harness.now.0 + 300_000);
     while harness.now < until {
         harness.step(Timestamp(until.0.min(harness.now.0 + 5000)));
-        harness.sightings.hear(&host("h4"), harness.now);
+        harness.sightings.record_report(&host("h4"), harness.now);
     }
     let service = &harness.fleet.services[&web];
     let rollback = service.active().expect("a rollback should be active");
@@ -170,7 +176,7 @@ fn migration_is_granted_to_one_host_that_has_release() {
     let web = "web".parse().unwrap();
     assert_eq!(harness.fleet.services[&web].policy.migrate, MigratePer::Host);
     let release = super::script::release("m2");
-    harness.ask(
+    harness.submit(
         &web,
         Request::Push {
             release: release.clone(),
@@ -182,8 +188,8 @@ fn migration_is_granted_to_one_host_that_has_release() {
     for name in ["h1", "h2"] {
         send_report(&mut harness, name, Report::Staged { release: release.id.clone() });
     }
-    for act in plan_now(&harness).acts {
-        harness.apply(act);
+    for mutation in plan_now(&harness).mutations {
+        harness.apply(mutation);
     }
     let rollout = harness.fleet.services[&web].active().unwrap();
     assert_eq!(rollout.phase, RolloutPhase::Migrating);
@@ -200,17 +206,16 @@ fn migration_is_granted_to_one_host_that_has_release() {
         Report::NotStaged { release: release.id.clone(), reason: "damaged".into() },
     );
     assert_eq!(granted(&harness), [Step::GrantMigration { host: host("h2"), release: release.id.clone() }]);
-    let staging =
-        |(hold, _): &(Hold, _)| matches!(&hold.why, Why::Staging { host, .. } if host.as_str() == "h1");
+    let staging = |(hold, _): &(Hold, _)| matches!(&hold.why, HoldReason::Staging { host, .. } if host.as_str() == "h1");
     assert!(plan_now(&harness).holds.iter().any(staging));
 }
 
 #[test]
 fn level_that_every_host_supports_is_proposed() {
     let mut harness = run_commands("fleet hosts=2 running=r1");
-    assert_eq!(plan_now(&harness).acts, []);
+    assert_eq!(plan_now(&harness).mutations, []);
     harness.fleet.level = 0;
-    assert_eq!(plan_now(&harness).acts, [Act::RaiseLevel { level: crate::fleet::SUPPORTED_LEVEL }]);
+    assert_eq!(plan_now(&harness).mutations, [Mutation::RaiseLevel { level: crate::fleet::SUPPORTED_LEVEL }]);
 }
 
 #[test]
@@ -220,15 +225,16 @@ fn level_waits_for_a_voter_that_has_not_enrolled() {
     let interval = std::time::Duration::from_secs(10);
     harness.sightings = crate::planner::Sightings::new(interval, harness.now);
     harness.sightings.set_voters(host("h1"), ["h1", "h2", "h3"].map(host).into());
-    assert_eq!(plan_now(&harness).acts, []);
+    assert_eq!(plan_now(&harness).mutations, []);
     harness.now = harness.now + interval;
-    assert_eq!(plan_now(&harness).acts, [Act::RaiseLevel { level: crate::fleet::SUPPORTED_LEVEL }]);
+    assert_eq!(plan_now(&harness).mutations, [Mutation::RaiseLevel { level: crate::fleet::SUPPORTED_LEVEL }]);
 }
 
 #[test]
 fn changing_hold_ends_once_the_host_is_parked() {
-    let has_changing_hold =
-        |harness: &Harness| harness.holds.iter().any(|(hold, _)| matches!(hold.why, Why::Changing { .. }));
+    let has_changing_hold = |harness: &Harness| {
+        harness.holds.iter().any(|(hold, _)| matches!(hold.why, HoldReason::Changing { .. }))
+    };
     assert!(has_changing_hold(&run_commands(
         "fleet hosts=2 running=r1\nhost h1 drain=30s\ndrain h1\nadvance 5s"
     )));
@@ -245,26 +251,26 @@ fn hold_advice_names_the_host_if_unambiguous() {
             .ends_when()
             .to_string()
     };
-    let differ = |ports: &[&str]| {
+    let port_advice = |ports: &[&str]| {
         let values = ports.iter().zip(1..).map(|(port, n)| (host(&format!("h{n}")), (*port).to_owned()));
-        text(Why::ConfigurationDiffers { key: "port".into(), values: values.collect() })
+        text(HoldReason::ConfigurationDiffers { key: "port".into(), values: values.collect() })
     };
-    assert!(differ(&["80", "80", "81"]).contains("h3"), "{}", differ(&["80", "80", "81"]));
+    assert!(port_advice(&["80", "80", "81"]).contains("h3"), "{}", port_advice(&["80", "80", "81"]));
     for ambiguous in [&["80", "81"][..], &["80", "81", "82"], &["80", "80", "81", "82"]] {
-        assert!(differ(ambiguous).contains("<exclude a host from web>"), "{}", differ(ambiguous));
+        assert!(port_advice(ambiguous).contains("<exclude a host from web>"), "{}", port_advice(ambiguous));
     }
-    let slots = |holders: &[&str]| {
+    let slot_advice = |holders: &[&str]| {
         let holders = holders.iter().map(|name| (host(name), PhaseKind::Parked)).collect();
-        text(Why::NoFreeSlot { limit: 1, holders, drained: vec![host("h1")] })
+        text(HoldReason::NoFreeSlot { limit: 1, holders, drained: vec![host("h1")] })
     };
-    assert!(!slots(&["h1"]).contains("another host"));
-    assert!(slots(&["h1", "h2"]).contains("another host releases"));
+    assert!(!slot_advice(&["h1"]).contains("another host"));
+    assert!(slot_advice(&["h1", "h2"]).contains("another host releases"));
 }
 
 /// Simulates a new leader that has reports from these hosts only.
 fn new_leader_with_reports(harness: &mut Harness, reporting: &[&str]) {
     harness.change_leader();
-    reporting.iter().for_each(|name| harness.sightings.hear(&host(name), harness.now));
+    reporting.iter().for_each(|name| harness.sightings.record_report(&host(name), harness.now));
     harness.sightings.observe(&harness.fleet, harness.now);
 }
 
@@ -279,30 +285,30 @@ fn granted(plan: &Plan) -> Vec<String> {
     hosts.collect()
 }
 
-fn is_learning(plan: &Plan) -> bool {
-    plan.holds.iter().any(|(hold, ends_in)| hold.why == Why::LeaderLearning && ends_in.is_some())
+fn awaits_reports(plan: &Plan) -> bool {
+    plan.holds.iter().any(|(hold, ends_in)| hold.why == HoldReason::LeaderLearning && ends_in.is_some())
 }
 
 #[test]
 fn new_leader_grants_slots_to_reporting_hosts() {
     // `h2` is done, and its slot is free; `h3` to `h5` wait.
     let mut harness = run_commands("fleet hosts=5 running=r1\npush r2\nadvance 25s\npause\nadvance 20s");
-    harness.ask(&"web".parse().unwrap(), Request::Resume);
+    harness.submit(&"web".parse().unwrap(), Request::Resume);
     new_leader_with_reports(&mut harness, &[]);
     assert_eq!(granted(&plan_now(&harness)), Vec::<String>::new());
-    assert!(is_learning(&plan_now(&harness)));
+    assert!(awaits_reports(&plan_now(&harness)));
     new_leader_with_reports(&mut harness, &["h5"]);
     assert_eq!(granted(&plan_now(&harness)), ["h5"], "no wait for the other hosts");
     new_leader_with_reports(&mut harness, &["h1", "h2", "h3", "h4", "h5"]);
     assert_eq!(granted(&plan_now(&harness)), ["h3"]);
-    assert!(!is_learning(&plan_now(&harness)));
+    assert!(!awaits_reports(&plan_now(&harness)));
 }
 
 #[test]
 fn canary_wave_includes_only_reporting_hosts() {
     let mut harness = run_commands("fleet hosts=4 running=r1 max_unavailable=2 canary=2");
     let web = "web".parse().unwrap();
-    harness.ask(
+    harness.submit(
         &web,
         Request::Push {
             release: super::script::release("r2"),
@@ -314,8 +320,8 @@ fn canary_wave_includes_only_reporting_hosts() {
     for name in ["h1", "h2", "h3", "h4"] {
         send_report(&mut harness, name, Report::Staged { release: "r2".parse().unwrap() });
     }
-    for act in plan_now(&harness).acts {
-        harness.apply(act);
+    for mutation in plan_now(&harness).mutations {
+        harness.apply(mutation);
     }
     let wave = |plan: &Plan| {
         steps(plan).into_iter().find_map(|step| match step {
@@ -325,7 +331,7 @@ fn canary_wave_includes_only_reporting_hosts() {
     };
     new_leader_with_reports(&mut harness, &["h4"]);
     assert_eq!(wave(&plan_now(&harness)), None, "the canary wave needs two hosts");
-    assert!(is_learning(&plan_now(&harness)));
+    assert!(awaits_reports(&plan_now(&harness)));
     new_leader_with_reports(&mut harness, &["h2", "h4"]);
     assert_eq!(wave(&plan_now(&harness)), Some(vec![host("h2"), host("h4")]));
 }
@@ -336,11 +342,11 @@ fn wave_of_all_hosts_starts_without_all_reports() {
     let mut harness =
         run_commands("fleet hosts=4 running=r1 max_unavailable=2\npush r2\nadvance 40s\npause\nadvance 20s");
     let web = "web".parse().unwrap();
-    harness.ask(&web, Request::Abort { leave: false });
+    harness.submit(&web, Request::Abort { leave: false });
     new_leader_with_reports(&mut harness, &["h2"]);
     let plan = plan_now(&harness);
-    let all = |step: &Step| matches!(step, Step::StartWave { hosts, .. } if hosts.len() == 4);
-    assert!(steps(&plan).iter().any(all), "{plan:?}");
+    let is_full_wave = |step: &Step| matches!(step, Step::StartWave { hosts, .. } if hosts.len() == 4);
+    assert!(steps(&plan).iter().any(is_full_wave), "{plan:?}");
     assert_eq!(granted(&plan), ["h2"]);
 }
 
@@ -350,7 +356,7 @@ fn new_leader_grants_nothing_to_unreported_hosts() {
     let mut harness = run_commands("fleet hosts=2 running=r1\nhost h1 migrate=never");
     let web = "web".parse().unwrap();
     let release = super::script::release("m2");
-    harness.ask(
+    harness.submit(
         &web,
         Request::Push {
             release: release.clone(),
@@ -362,17 +368,17 @@ fn new_leader_grants_nothing_to_unreported_hosts() {
     for name in ["h1", "h2"] {
         send_report(&mut harness, name, Report::Staged { release: release.id.clone() });
     }
-    for act in plan_now(&harness).acts {
-        harness.apply(act);
+    for mutation in plan_now(&harness).mutations {
+        harness.apply(mutation);
     }
     new_leader_with_reports(&mut harness, &["h2"]);
     assert_eq!(granted(&plan_now(&harness)), ["h2"]);
     // A slot for maintenance.
     let mut harness = run_commands("fleet hosts=2 running=r1");
-    harness.ask(&web, Request::Drain { host: host("h1") });
+    harness.submit(&web, Request::Drain { host: host("h1") });
     new_leader_with_reports(&mut harness, &["h2"]);
     assert_eq!(granted(&plan_now(&harness)), Vec::<String>::new());
-    assert!(is_learning(&plan_now(&harness)));
+    assert!(awaits_reports(&plan_now(&harness)));
     new_leader_with_reports(&mut harness, &["h1"]);
     assert_eq!(granted(&plan_now(&harness)), ["h1"]);
 }

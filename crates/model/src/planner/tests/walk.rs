@@ -10,7 +10,8 @@ use super::{actor::FakeHost, harness::Harness, invariants::Snapshot, script::rel
 use crate::{
     HostId, Revision, ServiceName, Timestamp,
     fleet::{
-        Act, Command, Fleet, Halt, Halting, Operator, Reply, Report, Request, Rollout, RolloutPhase, Verdict,
+        Command, Fleet, Halt, HaltedPhase, Mutation, Operator, Reply, Report, Request, Rollout, RolloutPhase,
+        Verdict,
     },
     planner::{
         plan,
@@ -57,7 +58,7 @@ pub(super) struct Walk {
     in_flight: Vec<Message>,
     pub(super) rng: Rng,
     sequence: u64,
-    hosts_ever: u64,
+    hosts_created: u64,
 }
 
 impl Walk {
@@ -69,7 +70,7 @@ impl Walk {
             in_flight: Vec::new(),
             rng: Rng(seed),
             sequence: 0,
-            hosts_ever: 0,
+            hosts_created: 0,
         };
         for _ in 0..=walk.rng.below(4) {
             walk.join();
@@ -77,9 +78,9 @@ impl Walk {
         walk
     }
 
-    fn command(&mut self, act: Act) -> Command {
+    fn command(&mut self, mutation: Mutation) -> Command {
         self.sequence += 1;
-        Command { proposer: "walk".into(), sequence: self.sequence, at: WallTime(0), act }
+        Command { proposer: "walk".into(), sequence: self.sequence, at: WallTime(0), mutation }
     }
 
     fn apply(&mut self, command: &Command) -> Reply {
@@ -87,30 +88,31 @@ impl Walk {
         let revision = Revision(self.harness.fleet.revision.0 + 1);
         let reply = self.harness.fleet.apply(revision, command);
         self.log.push(command.clone());
-        if let Err(broken) = before.check(&self.harness.fleet, &self.web, &command.act) {
-            panic!("{broken}\nafter {:?}\nwhich was answered with {reply:?}", command.act);
+        if let Err(broken) = before.check(&self.harness.fleet, &self.web, &command.mutation) {
+            panic!("{broken}\nafter {:?}\nwhich was answered with {reply:?}", command.mutation);
         }
         reply
     }
 
-    pub(super) fn act(&mut self, act: Act) -> Reply {
-        let command = self.command(act);
+    pub(super) fn propose(&mut self, mutation: Mutation) -> Reply {
+        let command = self.command(mutation);
         self.apply(&command)
     }
 
-    pub(super) fn ask(&mut self, request: Request) {
+    pub(super) fn submit(&mut self, request: Request) {
         let by = Operator::new("ann", "because");
         let service = self.web.clone();
-        self.act(Act::Ask { service, by, request });
+        self.propose(Mutation::Request { service, by, request });
     }
 
     pub(super) fn join(&mut self) {
-        self.hosts_ever += 1;
-        let host: HostId = format!("h{}", self.hosts_ever).parse().unwrap();
-        // Enrol through `act`, so that the invariants are checked for this entry too.
-        let mut probe = Harness::new();
-        probe.join(&host, std::slice::from_ref(&self.web), 80);
-        let record = &probe.fleet.hosts[&host];
+        self.hosts_created += 1;
+        let host: HostId = format!("h{}", self.hosts_created).parse().unwrap();
+        // `Harness::join` skips the invariant checks. Use it on a scratch fleet only to obtain the enrolment's values,
+        // and then apply the enrolment through this walk, which checks them.
+        let mut scratch = Harness::new();
+        scratch.join(&host, std::slice::from_ref(&self.web), 80);
+        let record = &scratch.fleet.hosts[&host];
         let enrolment = crate::fleet::Enrolment {
             host: host.clone(),
             state: record.state.clone(),
@@ -118,13 +120,13 @@ impl Walk {
             zone: None,
             declares: [(self.web.clone(), record.services[&self.web].declaration.clone())].into(),
             level: record.level,
-            obeyed: None,
+            ledger_incarnation: None,
             migrated: Default::default(),
             migrated_before: Default::default(),
             holdings: Default::default(),
             system: None,
         };
-        assert_eq!(self.act(Act::Enrol(enrolment)), Reply::Done);
+        assert_eq!(self.propose(Mutation::Enrol(enrolment)), Reply::Done);
         self.harness.actors.push(FakeHost::new(host, self.web.clone()));
     }
 
@@ -151,15 +153,18 @@ impl Walk {
         let name = *self.rng.pick(&["r1", "r2", "m3", "m4"]);
         let Harness { fleet, sightings, now, .. } = &self.harness;
         let before = fleet.clone();
-        let Ok(shown) = preview(fleet, sightings, *now, &self.web, &release(name), None) else { return };
+        let Ok(previewed) = preview(fleet, sightings, *now, &self.web, &release(name), None) else { return };
         assert!(before == *fleet, "a preview changes nothing");
-        assert!(shown.ahead.end != End::Cut, "a preview of a small fleet is cut short: {shown:?}");
         assert!(
-            shown.ahead.end != End::Held || !shown.holds.is_empty(),
-            "promise P10: the preview is held without a reason: {shown:?}"
+            previewed.forecast.end != End::Truncated,
+            "a preview of a small fleet is cut short: {previewed:?}"
         );
-        for turn in shown.ahead.waves.iter().flat_map(|wave| &wave.turns) {
-            assert!(!turn.hosts.is_empty(), "{shown:?}");
+        assert!(
+            previewed.forecast.end != End::Held || !previewed.holds.is_empty(),
+            "promise P10: the preview is held without a reason: {previewed:?}"
+        );
+        for turn in previewed.forecast.waves.iter().flat_map(|wave| &wave.turns) {
+            assert!(!turn.hosts.is_empty(), "{previewed:?}");
         }
     }
 
@@ -171,20 +176,21 @@ impl Walk {
             if self.harness.silent.contains(&host) {
                 continue;
             }
-            self.harness.sightings.hear(&host, now);
-            let Some(view) = self.harness.fleet.assignment(&host).services.remove(&self.web) else {
+            self.harness.sightings.record_report(&host, now);
+            let Some(assigned) = self.harness.fleet.assignment(&host).services.remove(&self.web) else {
                 continue;
             };
-            self.harness.actors[at].assign(view, now);
+            self.harness.actors[at].assign(assigned, now);
             let Some(report) = self.harness.actors[at].next_report(now) else { continue };
-            let act = Act::Report { host: host.clone(), service: self.web.clone(), report: report.clone() };
-            let command = self.command(act);
+            let mutation =
+                Mutation::Report { host: host.clone(), service: self.web.clone(), report: report.clone() };
+            let command = self.command(mutation);
             if self.rng.one_in(8) {
                 let due = now + Duration::from_millis(self.rng.below(20_000));
                 self.in_flight.push(Message { due, command: command.clone(), reporter: None });
             }
-            let late = if self.rng.one_in(4) { self.rng.below(6000) } else { 0 };
-            let due = now + Duration::from_millis(late);
+            let delay_ms = if self.rng.one_in(4) { self.rng.below(6000) } else { 0 };
+            let due = now + Duration::from_millis(delay_ms);
             self.in_flight.push(Message { due, command, reporter: Some((host, report)) });
         }
         self.deliver();
@@ -215,15 +221,15 @@ impl Walk {
         let now = self.harness.now;
         self.harness.sightings.observe(&self.harness.fleet, now);
         let plan = plan(&self.harness.fleet, &self.harness.sightings, now);
-        let waits = self.harness.fleet.services[&self.web].active.is_some();
+        let has_rollout = self.harness.fleet.services[&self.web].active.is_some();
         let service = &self.harness.fleet.services[&self.web];
         assert!(
-            !waits || !plan.acts.is_empty() || !plan.holds.is_empty(),
+            !has_rollout || !plan.mutations.is_empty() || !plan.holds.is_empty(),
             "promise P10: the rollout waits without a reason: {:?}",
             service.active()
         );
-        for (number, act) in plan.acts.into_iter().enumerate() {
-            let command = self.command(act);
+        for (number, mutation) in plan.mutations.into_iter().enumerate() {
+            let command = self.command(mutation);
             if self.rng.one_in(5) {
                 let due = now + Duration::from_millis(self.rng.below(30_000));
                 self.in_flight.push(Message { due, command, reporter: None });
@@ -236,7 +242,7 @@ impl Walk {
                 _ => Ok(()),
             };
             if let (0, Err(refusal)) = (number, first_step) {
-                panic!("the planner and the fleet disagree: {refusal}\nabout {:?}", command.act);
+                panic!("the planner and the fleet disagree: {refusal}\nabout {:?}", command.mutation);
             }
         }
     }
@@ -265,7 +271,7 @@ impl Walk {
                     let release = rollout.target.as_ref().unwrap().id.clone();
                     requests.push(Request::ResolveMigration { release, verdict: Verdict::Succeeded });
                 }
-                RolloutPhase::Halted { during: Halting::Rolling, .. } => {
+                RolloutPhase::Halted { during: HaltedPhase::Rolling, .. } => {
                     requests.push(Request::Abort { leave: false });
                 }
                 RolloutPhase::Halted { .. } => requests.push(Request::Resume),
@@ -283,7 +289,7 @@ impl Walk {
                 requests.push(Request::ResolveMigration { release: last.id.clone(), verdict });
             }
         }
-        for (host, host_service) in self.harness.fleet.declaring(&self.web) {
+        for (host, host_service) in self.harness.fleet.hosts_declaring(&self.web) {
             if host_service.parked.is_some() {
                 requests.push(Request::Admit { host: host.clone() });
             }
@@ -291,7 +297,7 @@ impl Walk {
                 requests.push(Request::Include { host: host.clone() });
             }
         }
-        requests.into_iter().for_each(|request| self.ask(request));
+        requests.into_iter().for_each(|request| self.submit(request));
     }
 
     /// Asserts that every rollout ends and every host converges.
@@ -306,14 +312,14 @@ impl Walk {
         }
         let service = &self.harness.fleet.services[&self.web];
         let holds: Vec<String> = self.harness.holds.iter().map(|(hold, _)| hold.why.to_string()).collect();
-        let each = |rollout: &std::sync::Arc<Rollout>| {
+        let describe = |rollout: &std::sync::Arc<Rollout>| {
             let target = rollout.target.as_ref().map(|release| release.id.as_str());
             format!(
                 "{} {:?} to {target:?}: {:?}, {:?}",
                 rollout.id, rollout.kind, rollout.phase, rollout.parts
             )
         };
-        let rollouts: Vec<String> = service.rollouts.values().map(each).collect();
+        let rollouts: Vec<String> = service.rollouts.values().map(describe).collect();
         assert!(
             idle,
             "the fleet did not settle: {holds:#?}\n{rollouts:#?}\n{:#?}",
@@ -325,7 +331,7 @@ impl Walk {
         let service = &self.harness.fleet.services[&self.web];
         let wanted = service.last_completed();
         service.active.is_none()
-            && self.harness.fleet.declaring(&self.web).all(|(_, host_service)| {
+            && self.harness.fleet.hosts_declaring(&self.web).all(|(_, host_service)| {
                 let failed = host_service.failed.as_ref().map(|(release, _)| release);
                 // If no release has completed, a host keeps the release that an exclusion or a failed rollback left on
                 // it.
@@ -352,8 +358,8 @@ impl Walk {
 }
 
 fn hosts(fleet: &Fleet) -> Vec<String> {
-    let each = |(host, record): (&HostId, &crate::fleet::Host)| format!("{host}: {:?}", record.services);
-    fleet.present().map(each).collect()
+    let describe = |(host, record): (&HostId, &crate::fleet::Host)| format!("{host}: {:?}", record.services);
+    fleet.present().map(describe).collect()
 }
 
 fn run_walk(seed: u64) {

@@ -1,4 +1,5 @@
-//! Follows the guard's trial: suspends and resumes the services, calls witnesses, and evaluates the result.
+//! Follows the guard's trial of a new system: suspends and resumes the services, asks a *witness* to confirm that the
+//! host is still reachable, and evaluates the result.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -24,7 +25,7 @@ pub(super) struct Step {
     pub(super) since: Timestamp,
     is_signalled: bool,
     witness: Witness,
-    first_miss: Option<Timestamp>,
+    first_failure: Option<Timestamp>,
     start_guard_at: Timestamp,
     /// Why the host is not working after the guard has finished.
     pub(super) stuck: Option<String>,
@@ -33,20 +34,20 @@ pub(super) struct Step {
 #[derive(Debug, Default)]
 enum Witness {
     #[default]
-    NotAsked,
-    Asked,
+    NotRequested,
+    Pending,
     Passed,
-    Missed(Timestamp, String),
+    Failed(Timestamp, String),
 }
 
 /// The result of a wait; `None` while it is pending.
-type Answer = Option<Result<(), Fault>>;
+type WaitResult = Option<Result<(), Fault>>;
 
 impl Machine {
     /// Handles the result of [`Effect::Witness`].
-    pub fn witnessed(&mut self, fence: Fence, step: u32, result: Result<(), String>, now: Timestamp) {
+    pub fn on_witness_result(&mut self, fence: Fence, step: u32, result: Result<(), String>, now: Timestamp) {
         if self.step.id == Some((fence, step)) {
-            self.step.witness = result.map_or_else(|why| Witness::Missed(now, why), |()| Witness::Passed);
+            self.step.witness = result.map_or_else(|why| Witness::Failed(now, why), |()| Witness::Passed);
         }
     }
 
@@ -67,7 +68,7 @@ impl Machine {
             self.step.start_guard_at = facts.now + GUARD_RETRY;
             self.effects.push(Effect::StartGuard);
         }
-        // A guard that starts later changes nothing, because it gets no signal.
+        // Giving up is safe: should the guard still start later, it gets no signal to begin, and so changes nothing.
         if trial.stage == Stage::Created && trial.plan.limits.confirm <= facts.now.since(self.step.since) {
             let reason =
                 "the guard did not start; see the agent's log and `journalctl -t deployinator-guard`";
@@ -75,20 +76,21 @@ impl Machine {
         }
         if trial.boot == facts.boot
             && !self.step.is_signalled
-            && let Some(answer) = self.answer(&change, trial, facts)
+            && let Some(wait_result) = self.wait_result(&change, trial, facts)
         {
             self.step.is_signalled = true;
             self.effects.push(Effect::Signal(Signal {
                 fence: trial.fence,
                 step: trial.step,
-                fault: answer.err(),
+                fault: wait_result.err(),
             }));
         }
     }
 
     fn end_without_record(&mut self, change: &Change, facts: &Facts<'_>) {
-        let is_moved = |grant: &ChangeGrant| grant.fence == change.fence && PhaseKind::Draining < grant.phase;
-        if change.witness.is_none() && !facts.grant().is_some_and(is_moved) {
+        let is_past_drain =
+            |grant: &ChangeGrant| grant.fence == change.fence && PhaseKind::Draining < grant.phase;
+        if change.witness.is_none() && !facts.grant().is_some_and(is_past_drain) {
             return self.end(change.fence, End::Abandoned("the agent restarted before the trial".into()));
         }
         // A running guard writes the record again at its next step.
@@ -98,31 +100,34 @@ impl Machine {
         self.ledger.damaged = true;
         let reason = "system/trial.json was removed during the trial, so the host's system is unknown".into();
         let failure =
-            Failure { phase: PhaseKind::Starting, cause: Cause::Surroundings, reason, tail: "".into() };
+            Failure { phase: PhaseKind::Starting, cause: Cause::Infrastructure, reason, tail: "".into() };
         self.end(change.fence, End::Failed(failure));
     }
 
-    fn answer(&mut self, change: &Change, trial: &Trial, facts: &Facts<'_>) -> Answer {
-        let is_back = trial.fault.is_some();
+    fn wait_result(&mut self, change: &Change, trial: &Trial, facts: &Facts<'_>) -> WaitResult {
+        let is_reverting = trial.fault.is_some();
         let is_revert_requested =
-            !is_back && facts.grant().is_some_and(|it| it.fence == trial.fence && it.revert);
+            !is_reverting && facts.grant().is_some_and(|it| it.fence == trial.fence && it.revert);
         match trial.stage {
             Stage::Preparing | Stage::Confirming | Stage::Soaking if is_revert_requested => {
                 Some(Err(Fault::new(Blame::Asked, "the rollout is being rolled back")))
             }
             Stage::Preparing if !trial.suspends_services() => Some(Ok(())),
-            Stage::Preparing | Stage::DrainingToReboot | Stage::DrainingToRevert => drained(trial, facts)
-                .filter(|_| facts.services.keys().all(|name| self.suspension(name).is_some())),
-            // Confirm the old system without enrolment, so that a lost quorum does not make hosts reboot.
-            Stage::Confirming => {
-                (self.is_witnessed(trial, facts) && (is_back || facts.enrolled)).then_some(Ok(()))
+            Stage::Preparing | Stage::DrainingToReboot | Stage::DrainingToRevert => {
+                drain_result(trial, facts)
+                    .filter(|_| facts.services.keys().all(|name| self.suspension(name).is_some()))
             }
-            Stage::Soaking => self.soaked(change, trial, facts),
+            // After a revert, do not require that the agent has enrolled with a leader. Otherwise a lost quorum would
+            // make hosts reboot.
+            Stage::Confirming => {
+                (self.is_witnessed(trial, facts) && (is_reverting || facts.enrolled)).then_some(Ok(()))
+            }
+            Stage::Soaking => self.soak_result(change, trial, facts),
             _ => None,
         }
     }
 
-    fn soaked(&mut self, change: &Change, trial: &Trial, facts: &Facts<'_>) -> Answer {
+    fn soak_result(&mut self, change: &Change, trial: &Trial, facts: &Facts<'_>) -> WaitResult {
         if let Err(reason) = required_services(change, facts)? {
             return Some(Err(Fault::new(Blame::Release, reason)));
         }
@@ -131,8 +136,8 @@ impl Machine {
         if facts.now.since(self.step.since) < soak {
             return None;
         }
-        if let Witness::Missed(at, why) = &self.step.witness
-            && trial.plan.limits.confirm <= at.since(*self.step.first_miss.get_or_insert(*at))
+        if let Witness::Failed(at, why) = &self.step.witness
+            && trial.plan.limits.confirm <= at.since(*self.step.first_failure.get_or_insert(*at))
         {
             return Some(Err(Fault::new(
                 Blame::Release,
@@ -145,14 +150,14 @@ impl Machine {
 
     /// Whether a witness has reached the host during this step. If not, requests a witness.
     fn is_witnessed(&mut self, trial: &Trial, facts: &Facts<'_>) -> bool {
-        let (result, asks) = match &self.step.witness {
-            Witness::NotAsked => (None, true),
-            Witness::Asked => (None, false),
+        let (result, should_request) = match &self.step.witness {
+            Witness::NotRequested => (None, true),
+            Witness::Pending => (None, false),
             Witness::Passed => (Some(Ok(())), false),
-            Witness::Missed(at, why) => (Some(Err(why.clone())), WITNESS_RETRY <= facts.now.since(*at)),
+            Witness::Failed(at, why) => (Some(Err(why.clone())), facts.now.since(*at) >= WITNESS_RETRY),
         };
-        if asks {
-            self.step.witness = Witness::Asked;
+        if should_request {
+            self.step.witness = Witness::Pending;
             self.effects.push(Effect::Witness(trial.fence, trial.step));
         }
         if let Some(change) = self.ledger.change.as_mut().filter(|_| trial.fault.is_none()) {
@@ -166,17 +171,21 @@ impl Machine {
     fn conclude(&mut self, change: &Change, trial: &Trial, outcome: Outcome, facts: &Facts<'_>) {
         let Some((stage, fault)) = &trial.fault else {
             if trial.plan.method != Method::Reboot {
-                self.ledger.keep(change.to.clone(), trial.plan.old.clone(), Some(trial.plan.new.clone()));
+                self.ledger.record_change(
+                    change.to.clone(),
+                    trial.plan.old.clone(),
+                    Some(trial.plan.new.clone()),
+                );
                 self.ledger.fallback_level = Some(change.level);
             }
             return self.end(change.fence, End::Changed);
         };
         self.ledger.damaged |= trial.damage.is_some();
         let reason = describe(change, trial, *stage, fault);
-        let is_broken = change.fence.revision <= facts.assignment.revision
+        let was_force_released = change.fence.revision <= facts.assignment.revision
             && facts.grant().is_none_or(|it| it.fence != change.fence);
         match self.recovery(change, trial, outcome, facts) {
-            _ if is_broken => (),
+            _ if was_force_released => (),
             Some(Ok(())) => (),
             Some(Err(problem)) => {
                 self.step.stuck = Some(format!("{reason}; afterwards, {problem}"));
@@ -188,14 +197,14 @@ impl Machine {
         // Do not blame the release if the cluster may have had no leader, or if the host became reachable without a revert.
         let is_doubtful =
             *stage == Stage::Confirming && (change.witness == Some(Ok(())) || trial.plan.old.is_none());
-        let blames =
+        let blames_release =
             fault.blame == Blame::Release && outcome == Outcome::Back && !change.was_stuck && !is_doubtful;
         let end = match outcome {
             _ if fault.blame == Blame::Asked && trial.damage.is_none() => End::Reverted,
             Outcome::Untouched => End::Abandoned(reason),
             _ => End::Failed(Failure {
                 phase: phase_of(*stage),
-                cause: if blames { Cause::Release } else { Cause::Surroundings },
+                cause: if blames_release { Cause::Release } else { Cause::Infrastructure },
                 reason,
                 tail: fault.output.as_str().into(),
             }),
@@ -211,9 +220,10 @@ impl Machine {
         outcome: Outcome,
         facts: &Facts<'_>,
     ) -> Option<Result<(), String>> {
-        let miss = if let Witness::Missed(_, why) = &self.step.witness { Some(why.clone()) } else { None };
+        let witness_error =
+            if let Witness::Failed(_, why) = &self.step.witness { Some(why.clone()) } else { None };
         if outcome == Outcome::Unconfirmed && !self.is_witnessed(trial, facts) {
-            return miss.map(|why| Err(format!("the host is still not confirmed: {why}")));
+            return witness_error.map(|why| Err(format!("the host is still not confirmed: {why}")));
         }
         if change.required.is_subset(&facts.serving()) {
             return change.required.iter().all(|name| self.suspension(name).is_none()).then_some(Ok(()));
@@ -252,9 +262,9 @@ fn suspended(
             && status.failure.is_none()
     };
     let waits = |name: &ServiceName, status: &ServiceStatus| {
-        let mut before =
+        let mut dependencies =
             facts.after.get(name).into_iter().flatten().filter_map(|other| facts.services.get(other));
-        status.presence == Presence::Suspended && status.suspension.is_some() && before.any(is_starting)
+        status.presence == Presence::Suspended && status.suspension.is_some() && dependencies.any(is_starting)
     };
     let down = facts.services.iter().filter(|(name, status)| {
         let pending = before
@@ -265,24 +275,24 @@ fn suspended(
     down.map(|(name, _)| name.clone()).collect()
 }
 
-fn drained(trial: &Trial, facts: &Facts<'_>) -> Answer {
-    let mut answer = Ok(());
+fn drain_result(trial: &Trial, facts: &Facts<'_>) -> WaitResult {
+    let mut wait_result = Ok(());
     for (name, status) in facts.services {
         match (status.presence, &status.failure) {
             _ if status.suspension != Some(trial.fence) => return None,
             (Presence::Suspended | Presence::Absent, _) => (),
             (_, Some(why)) => {
-                answer = Err(Fault::new(Blame::Unknown, format!("{name} did not drain: {why}")));
+                wait_result = Err(Fault::new(Blame::Unknown, format!("{name} did not drain: {why}")));
             }
             (_, None) => return None,
         }
     }
-    Some(answer)
+    Some(wait_result)
 }
 
 /// Whether the services that worked before the change work now; `None` while one is starting.
 fn required_services(change: &Change, facts: &Facts<'_>) -> Option<Result<(), String>> {
-    let mut answer = Some(Ok(()));
+    let mut wait_result = Some(Ok(()));
     for name in &change.required {
         match facts.services.get(name) {
             None => return Some(Err(format!("service {name} is missing from the configuration"))),
@@ -290,8 +300,8 @@ fn required_services(change: &Change, facts: &Facts<'_>) -> Option<Result<(), St
                 return Some(Err(format!("service {name} failed: {why}")));
             }
             Some(ServiceStatus { suspension: None, presence: Presence::Serving, .. }) => (),
-            Some(_) => answer = None,
+            Some(_) => wait_result = None,
         }
     }
-    answer
+    wait_result
 }

@@ -77,16 +77,17 @@ pub enum Goal {
 pub enum Effect {
     /// Writes the ledger.
     Persist(Box<Ledger>),
-    /// Verifies the goal again, and has a witness confirm the running system. Answered by [`Machine::prepared`].
+    /// Verifies the goal again, and has a witness confirm the running system. Answered by [`Machine::on_prepared`].
     Prepare(Fence, Goal),
     /// Stops any guard, and writes this record.
     CreateTrial(Box<Trial>),
     StartGuard,
     /// Writes the signal file that the guard waits for.
     Signal(Signal),
-    /// Has a witness reach this host over a new connection, for this trial and step. Answered by [`Machine::witnessed`].
+    /// Has a witness reach this host over a new connection, for this trial and step. Answered by
+    /// [`Machine::on_witness_result`].
     Witness(Fence, u32),
-    /// Proposes a report, retrying until the fleet replies. The reply goes to [`Machine::answered`].
+    /// Proposes a report, retrying until the fleet replies. The reply goes to [`Machine::on_report_answered`].
     Report(Box<SystemReport>),
 }
 
@@ -142,8 +143,8 @@ impl Machine {
     }
 
     /// Handles the result of [`Effect::Prepare`], which has no plan if the requested reboot is unnecessary.
-    pub fn prepared(&mut self, fence: Fence, result: Result<Option<Plan>, String>) {
-        if self.preparation.take_if(|(asked, _)| *asked == fence).is_none() {
+    pub fn on_prepared(&mut self, fence: Fence, result: Result<Option<Plan>, String>) {
+        if self.preparation.take_if(|(requested, _)| *requested == fence).is_none() {
             return;
         }
         match result {

@@ -31,7 +31,7 @@ pub(super) fn phase_of(stage: Stage) -> PhaseKind {
     }
 }
 
-fn awaited(stage: Stage) -> &'static str {
+fn describe_wait(stage: Stage) -> &'static str {
     match stage {
         Stage::Created => "the guard to start",
         Stage::Preparing | Stage::DrainingToReboot | Stage::DrainingToRevert => "its services to drain",
@@ -46,12 +46,12 @@ fn awaited(stage: Stage) -> &'static str {
 
 impl Machine {
     /// Handles the fleet's response to [`Effect::Report`].
-    pub fn answered(&mut self, is_accepted: bool) {
+    pub fn on_report_answered(&mut self, is_accepted: bool) {
         self.reports.is_in_flight = false;
         if let Some((SystemReport::Begin { fence, .. }, at)) = &self.reports.last
-            && let Some((prepared, Preparation::Ready(_, asked))) = &mut self.preparation
+            && let Some((prepared, Preparation::Ready(_, requested_at))) = &mut self.preparation
         {
-            *asked = (is_accepted && fence == prepared).then_some(*at);
+            *requested_at = (is_accepted && fence == prepared).then_some(*at);
         }
     }
 
@@ -75,10 +75,10 @@ impl Machine {
             release: release.as_ref().map(|release| release.id.clone()),
             since: facts.now.since(self.step.since),
             availability: if trial.is_some() { Availability::Out } else { Availability::In },
-            trouble: reason,
+            problem: reason,
             obstacle: None,
             obstacle_beside: None,
-            waits_for: trial.map(|trial| awaited(trial.stage).to_owned()),
+            waits_for: trial.map(|trial| describe_wait(trial.stage).to_owned()),
             pid: None,
             restarts: 0,
             health: Default::default(),
@@ -90,7 +90,7 @@ impl Machine {
     }
 
     pub(super) fn report(&mut self, facts: &Facts<'_>) {
-        let Some(report) = self.difference(facts).filter(|_| !self.reports.is_in_flight) else { return };
+        let Some(report) = self.next_report(facts).filter(|_| !self.reports.is_in_flight) else { return };
         let last = self.reports.last.as_ref();
         let was_just_sent =
             last.is_some_and(|(last, at)| *last == report && facts.now.since(*at) < REPEAT_AFTER);
@@ -100,8 +100,9 @@ impl Machine {
         }
     }
 
-    fn difference(&self, facts: &Facts<'_>) -> Option<SystemReport> {
-        let ((assigned, system), state) = (facts.assigned()?, self.state(facts));
+    fn next_report(&self, facts: &Facts<'_>) -> Option<SystemReport> {
+        let (assigned, system) = facts.assigned()?;
+        let state = self.state(facts);
         if self.ledger.change.is_some() {
             let trial = self.own_trial(facts)?;
             let grant = facts.grant().filter(|grant| grant.fence == trial.fence)?;
@@ -112,7 +113,7 @@ impl Machine {
             let end = match (&self.preparation, &self.ledger.ended) {
                 (Some((_, Preparation::Ready(plan, _))), _) => {
                     // Add the soak, because a host that becomes unreachable during the soak detects that only afterwards.
-                    let silence_limit = plan.limits.silence() + assigned.policy.soak;
+                    let silence_limit = plan.limits.silence_limit() + assigned.policy.soak;
                     return Some(SystemReport::Begin { fence, silence_limit });
                 }
                 (_, Some((ended, end))) if *ended == fence => end.clone(),
@@ -147,7 +148,8 @@ impl Machine {
     }
 
     fn state(&self, facts: &Facts<'_>) -> SystemState {
-        let (ledger, installed) = (&self.ledger, self.installed(facts));
+        let ledger = &self.ledger;
+        let installed = self.installed(facts);
         let wanted = facts.assigned().into_iter().flat_map(|(assigned, _)| &assigned.stage);
         // A restarted agent repeats its earlier verdicts until it has new ones.
         let verdict = |id| facts.verdicts.get(id).or_else(|| facts.assigned()?.1.state.verdicts.get(id));

@@ -29,8 +29,8 @@ impl Machine {
         match &self.preparation {
             _ if grant.revert => self.end(grant.fence, End::Reverted),
             None => self.prepare(grant, assigned, facts),
-            Some((_, Preparation::Ready(plan, Some(asked))))
-                if facts.now.since(*asked) <= MAX_GRANT_AGE && is_observed =>
+            Some((_, Preparation::Ready(plan, Some(requested_at))))
+                if facts.now.since(*requested_at) <= MAX_GRANT_AGE && is_observed =>
             {
                 let trial = Trial::new(grant.fence, plan.clone(), facts.boot.to_owned(), facts.now);
                 self.preparation = None;
@@ -80,7 +80,7 @@ impl Machine {
                 let reason = "the host has no earlier system to go back to".into();
                 let failure = Failure {
                     phase: PhaseKind::Granted,
-                    cause: Cause::Surroundings,
+                    cause: Cause::Infrastructure,
                     reason,
                     tail: "".into(),
                 };
@@ -103,7 +103,7 @@ impl Machine {
     }
 
     fn keep_unchanged(&mut self, grant: &ChangeGrant, system: Option<String>, facts: &Facts<'_>) {
-        self.ledger.keep(grant.to.clone(), self.installed(facts), system);
+        self.ledger.record_change(grant.to.clone(), self.installed(facts), system);
         self.end(grant.fence, End::Changed);
     }
 }

@@ -12,7 +12,7 @@ use crate::{
     },
 };
 
-/// Runs a trial whose agent answers only in these stages.
+/// Runs the trial of a new system, and returns the guard's actions. The agent responds only in the `answered` stages.
 fn actions(answered: &[Stage]) -> Vec<Action> {
     let limit = Duration::from_secs(5);
     let limits = Limits::new(limit, limit, limit, &Assignment::default());
@@ -23,7 +23,7 @@ fn actions(answered: &[Stage]) -> Vec<Action> {
         drains: true,
         limits,
         ignored_units: Vec::new(),
-        is_return: false,
+        has_run_before: false,
         allows_unguarded_boot: false,
     };
     let mut boot = String::new();

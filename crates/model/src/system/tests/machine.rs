@@ -51,7 +51,7 @@ fn soak_ends_without_a_leader() {
         drains: true,
         limits,
         ignored_units: Vec::new(),
-        is_return: false,
+        has_run_before: false,
         allows_unguarded_boot: false,
     };
     let trial = Trial { stage: Stage::Soaking, ..Trial::new(FENCE, plan, "boot".into(), Timestamp(0)) };

@@ -9,7 +9,7 @@ use crate::supervisor::{Exit, Launch, MigrationRun, Observation, Process, Readin
 
 #[derive(Debug, Default)]
 pub(super) struct State {
-    pub(super) change: u64,
+    pub(super) change_count: u64,
     pub(super) programs: BTreeMap<PathBuf, Program>,
     next_pid: u32,
     pub(super) fence: Option<Fence>,
@@ -27,7 +27,7 @@ pub(super) struct State {
 #[derive(Debug, Clone)]
 pub(super) struct Service {
     pub(super) launch: Launch,
-    pub(super) keep: bool,
+    pub(super) auto_restart: bool,
     restarts: u32,
     /// The process id while it runs, or how it exited.
     pub(super) run: Result<u32, Exit>,
@@ -37,14 +37,14 @@ pub(super) struct Service {
 
 impl Service {
     /// A service that has just started, and has sent no notification yet.
-    fn new(launch: Launch, keep: bool, restarts: u32, run: Result<u32, Exit>) -> Self {
-        let ready = launch.manner.readiness == Readiness::Up;
-        Self { launch, keep, restarts, run, ready, status: None }
+    fn new(launch: Launch, auto_restart: bool, restarts: u32, run: Result<u32, Exit>) -> Self {
+        let ready = launch.options.readiness == Readiness::Up;
+        Self { launch, auto_restart, restarts, run, ready, status: None }
     }
 }
 
 /// Refuses a fence older than the newest.
-fn check(newest: Option<Fence>, offered: Fence) -> Result<(), SupervisorError> {
+fn check_fence(newest: Option<Fence>, offered: Fence) -> Result<(), SupervisorError> {
     match newest {
         Some(newest) if offered < newest => Err(SupervisorError::Stale { offered, newest }),
         _ => Ok(()),
@@ -52,8 +52,8 @@ fn check(newest: Option<Fence>, offered: Fence) -> Result<(), SupervisorError> {
 }
 
 /// Refuses a fence older than the newest, and remembers it otherwise.
-pub(super) fn accept(newest: &mut Option<Fence>, offered: Fence) -> Result<(), SupervisorError> {
-    check(*newest, offered)?;
+pub(super) fn accept_fence(newest: &mut Option<Fence>, offered: Fence) -> Result<(), SupervisorError> {
+    check_fence(*newest, offered)?;
     *newest = Some(offered);
     Ok(())
 }
@@ -61,7 +61,7 @@ pub(super) fn accept(newest: &mut Option<Fence>, offered: Fence) -> Result<(), S
 impl State {
     /// Increments the change counter and wakes all waiters.
     pub(super) fn notify_change(&mut self) {
-        self.change += 1;
+        self.change_count += 1;
         self.waiting.drain(..).for_each(Waker::wake);
     }
 
@@ -69,7 +69,9 @@ impl State {
         let process = match &self.service {
             None => Process::Stopped,
             Some(Service { launch, restarts, run, ready, status, .. }) => {
-                let (release, fence, restarts) = (launch.release.clone(), launch.fence, *restarts);
+                let release = launch.release.clone();
+                let fence = launch.fence;
+                let restarts = *restarts;
                 match run {
                     Ok(pid) => Process::Running {
                         release,
@@ -78,15 +80,16 @@ impl State {
                         restarts,
                         ready: *ready,
                         status: status.clone(),
-                        unheard: false,
+                        readiness_unknown: false,
                     },
                     Err(exit) => Process::Exited { release, fence, exit: *exit, restarts, note: None },
                 }
             }
         };
         let migration = self.migrations.last().map(|(launch, run)| (launch.release.clone(), *run));
-        let (change, fence) = (self.change, self.fence);
-        Observation { change, process, migration, fence, beside: None, instances: Vec::new() }
+        let change_count = self.change_count;
+        let fence = self.fence;
+        Observation { change_count, process, migration, fence, beside: None, instances: Vec::new() }
     }
 
     /// Runs the program. Returns its process id, or how it exited.
@@ -106,9 +109,11 @@ impl State {
         }
     }
 
-    /// Restarts the service if it has exited and must be kept running. Only once, because there is no clock for a backoff.
+    /// Restarts the service if it has exited and automatic restarts are enabled. Makes only one attempt, because the
+    /// fake has no clock for a backoff.
     pub(super) fn restart(&mut self) {
-        let Some(service) = self.service.clone().filter(|service| service.keep && service.run.is_err())
+        let Some(service) =
+            self.service.clone().filter(|service| service.auto_restart && service.run.is_err())
         else {
             return;
         };
@@ -119,7 +124,7 @@ impl State {
     }
 
     pub(super) fn start(&mut self, launch: &Launch) -> Result<Observation, SupervisorError> {
-        check(self.fence, launch.fence)?;
+        check_fence(self.fence, launch.fence)?;
         if let Some(Service { launch: old, run: Ok(_), .. }) = &self.service {
             if (old.fence, &old.release) == (launch.fence, &launch.release) {
                 return Ok(self.observation());
@@ -137,7 +142,7 @@ impl State {
     }
 
     pub(super) fn migrate(&mut self, launch: &Launch) -> Result<Observation, SupervisorError> {
-        check(self.migration_fence, launch.fence)?;
+        check_fence(self.migration_fence, launch.fence)?;
         if let Some((old, run)) = self.migrations.last() {
             if (old.fence, &old.release) == (launch.fence, &launch.release) {
                 return Ok(self.observation());

@@ -5,8 +5,8 @@ use std::net::{IpAddr, SocketAddr};
 use super::{Backend, FrontSite, features};
 use crate::{caddy::SITES_DIR, join};
 
-/// Otherwise Caddy 2.6 closes a request's body when a host refuses the connection, and cannot try another host.
-/// Later versions too can cut off a response that arrives while they still stream the request.
+/// Without buffering, Caddy 2.6 closes a request's body when a host refuses the connection, and cannot try another
+/// host. Later versions need it too: they can cut off a response that arrives while they still stream the request.
 const BUFFER_SMALL_BODIES: &str =
     "\t# Keep bodies below 100 kB in memory, so that they can go to another host.
 \t@small header_regexp Content-Length ^[0-9]{1,5}$
@@ -59,17 +59,18 @@ pub(super) fn site(site: &FrontSite, is_recent: bool) -> String {
 
 fn proxy(backends: &[Backend], headers: &str, is_recent: bool) -> String {
     let Some(Backend { check, .. }) = backends.first() else { return "\terror 503".to_owned() };
-    let (mut upstreams, mut names) = (Vec::new(), Vec::new());
+    let mut upstreams = Vec::new();
+    let mut names = Vec::new();
     for Backend { ip, ports, .. } in backends {
         for (index, port) in ports.iter().enumerate() {
-            let spelled = spelling(*ip, index).filter(|_| !is_recent && 1 < ports.len());
+            let spelled = spelling(*ip, index).filter(|_| !is_recent && ports.len() > 1);
             upstreams.push(
                 spelled.as_ref().map_or(SocketAddr::new(*ip, *port).to_string(), |it| format!("{it}:{port}")),
             );
             names.extend(spelled.map(|it| format!("{it}={port}")));
         }
     }
-    let naming = if is_recent {
+    let health_options = if is_recent {
         format!(
             "\t\thealth_fails {}\n\t\thealth_passes {}\n\t\thealth_headers {{\n\t\t\tTarget {{http.reverse_proxy.active.target_upstream}}\n\t\t}}\n",
             check.fall, check.rise
@@ -83,13 +84,14 @@ fn proxy(backends: &[Backend], headers: &str, is_recent: bool) -> String {
             names.join(" ")
         )
     };
-    // Idle connections would prolong each drain. A connection that times out must leave time to try another host.
+    // `keepalive` is short because idle connections would prolong each drain. `dial_timeout` is shorter than
+    // `lb_try_duration`, which leaves time to try another host.
     format!(
         "\treverse_proxy {} {{
 		health_uri /
 		health_port {}
 		health_interval {}ms
-{naming}{headers}		lb_try_duration 3s
+{health_options}{headers}		lb_try_duration 3s
 		transport http {{
 			dial_timeout 1s
 			keepalive 1s
@@ -101,7 +103,8 @@ fn proxy(backends: &[Backend], headers: &str, is_recent: bool) -> String {
     )
 }
 
-/// One of many ways to write an address in a URL. All but the first are IPv6, with different numbers of leading zeros.
+/// The `index`th way to write `ip` in a URL, if there are that many. All but the first are in IPv6 notation, with
+/// different numbers of leading zeros. Before Caddy 2.9, the spelling tells a host which port a health check is for.
 fn spelling(ip: IpAddr, index: usize) -> Option<String> {
     let (address, mut remaining) = match ip {
         IpAddr::V4(ip) if index == 0 => return Some(ip.to_string()),

@@ -1,7 +1,8 @@
 //! Lets each front host of a site get its own certificate, whichever of them the CA reaches.
 //!
-//! Only the HTTP challenge can be forwarded. The TLS one stays enabled: Caddy falls back from it at once, and disabling
-//! it would replace Caddy's default issuers, whose certificates the site may be using.
+//! Only ACME's HTTP challenge can be forwarded between front hosts. The TLS challenge stays enabled all the same: if it
+//! fails, Caddy tries HTTP at once, and disabling it would replace Caddy's default issuers, whose certificates the site
+//! may be using.
 
 use std::net::SocketAddr;
 
@@ -17,7 +18,7 @@ pub(in crate::setup) struct Peer {
     /// Port 80 at its address in the fleet.
     pub(in crate::setup) address: SocketAddr,
     pub(in crate::setup) ssh: Destination,
-    /// This run adds the site to it.
+    /// This run adds the site to this peer.
     pub(in crate::setup) is_new: bool,
     /// Its Caddy already runs a site, so only a firewall would refuse a connection.
     pub(in crate::setup) is_listening: bool,

@@ -6,8 +6,8 @@ use api::Failure;
 
 use crate::{Request, Session, caddy::Site, facts::Host, join, options::Domain, resolve};
 
-/// Refuses until visitors reach one of the `others`, which has the certificates. Returns a warning if DNS does not show
-/// where visitors arrive.
+/// Checks that `host` may stop serving `site`: one of the `others` must have each domain's certificate, and DNS must no
+/// longer point to `host`. Returns a warning if DNS does not show which host visitors reach.
 pub async fn check_departure(
     session: &Session,
     host: &Host,
@@ -32,7 +32,7 @@ pub async fn check_departure(
             remaining.extend(session.addresses(front).await);
         }
         let records = resolve(&domain.to_string()).await;
-        // Some providers need a floating address to be configured on all hosts.
+        // Ignore addresses shared with a remaining host: some providers need a floating address configured on all hosts.
         if !records.is_disjoint(&(&own - &remaining)) {
             let next = "change its DNS records, and wait until the old ones have expired; or move its floating address";
             return Err(host.refusal(&format!("{domain} still points to it"), next));

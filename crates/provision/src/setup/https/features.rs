@@ -12,7 +12,7 @@ const CLOUDFLARE: &str = "103.21.244.0/22 103.22.200.0/22 103.31.4.0/22 104.16.0
     197.234.240.0/22 198.41.128.0/17 2400:cb00::/32 2405:8100::/32 2405:b500::/32 2606:4700::/32 2803:f800::/32 \
     2a06:98c0::/29 2c0f:f248::/32";
 
-/// Caddy's default has all of `text/*`, which includes event streams.
+/// Listed explicitly, because Caddy's default compresses all of `text/*`, which includes event streams.
 const COMPRESSED_TYPES: [&str; 13] = [
     "text/html",
     "text/css",
@@ -61,7 +61,7 @@ fn redirect(index: usize, from: &Domain, to: &Domain) -> String {
     )
 }
 
-/// Any header and any query may have a credential.
+/// The `log` directive. It omits all headers and the query, because they may contain credentials.
 fn log(site: &Site) -> String {
     format!(
         r#"	log {{
@@ -104,7 +104,8 @@ fn compression(is_recent: bool) -> String {
     )
 }
 
-/// Only the last address counts, because a proxy appends it to those that the visitor has sent.
+/// The directives that take the visitor's address from `X-Forwarded-For`. Only the last entry is trusted, because the
+/// proxy appends that one to any that the visitor has sent.
 fn visitor_address(proxies: &[TrustedProxy]) -> String {
     let networks = proxies.iter().map(|proxy| match proxy {
         TrustedProxy::Cloudflare => CLOUDFLARE.to_owned(),

@@ -1,7 +1,8 @@
 //! Waits for a site's certificates, without using up the CA's rate limits.
 //!
-//! Let's Encrypt allows five failed validations an hour for a name, and an attempt can fail two. Each reload of Caddy
-//! starts such an attempt. Its own retries cost nothing, because they go to the staging CA first.
+//! Let's Encrypt allows five failed validations an hour for a name. Each reload of Caddy starts an attempt to get the
+//! certificate, and a failed attempt can use up two validations, one for each type of challenge. Caddy's automatic
+//! retries do not count towards the limit, because they go to the staging CA first.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -56,7 +57,7 @@ impl Issuance<'_> {
         let since = report.get("time").and_then(|time| time.parse().ok()).unwrap_or(self.front.facts.time);
         let wait = |since| Request::AwaitCertificate { since, timeout: self.timeout, domain };
         if self.is_reloaded {
-            // The CA may have reached another front host before that had the site.
+            // The CA's challenge may have reached another front host before the site was configured there.
             let may_be_early = !site.peers.is_empty() && logged_error(&report, "log").is_some();
             if !may_be_early || is_rate_limited(&report) || closed_ports(site, domain).await.is_some() {
                 return Ok(report);
@@ -67,7 +68,7 @@ impl Issuance<'_> {
             let has_result = second.get("issuer").is_some() || logged_error(&second, "log").is_some();
             return Ok(if has_result { second } else { report });
         }
-        if let Some(obstacle) = closed_ports(site, domain).await.or_else(|| spent_limit(&report)) {
+        if let Some(obstacle) = closed_ports(site, domain).await.or_else(|| attempts_exhausted(&report)) {
             let error =
                 logged_error(&report, "last-failure").unwrap_or_else(|| "the CA has issued none".to_owned());
             let cause = format!(
@@ -116,7 +117,7 @@ impl Issuance<'_> {
     }
 }
 
-/// Describes the ports for challenges, if none of them accepts a connection from this machine.
+/// Returns a message if this machine can connect to none of the ports that ACME challenges use.
 async fn closed_ports(site: &FrontSite, domain: &Domain) -> Option<String> {
     let ports: &[u16] = if site.peers.is_empty() { &CADDY_PORTS } else { &[HTTP_PORT] };
     let addresses = resolve(&domain.to_string()).await;
@@ -127,12 +128,12 @@ async fn closed_ports(site: &FrontSite, domain: &Domain) -> Option<String> {
             }
         }
     }
-    // A private CA may see DNS records that this machine does not.
+    // A domain that does not resolve here is no obstacle: a private CA may see DNS records that this machine does not.
     (!addresses.is_empty())
         .then(|| format!("this machine cannot connect to port {} of {domain}", join(ports)))
 }
 
-fn spent_limit(report: &Report) -> Option<String> {
+fn attempts_exhausted(report: &Report) -> Option<String> {
     let failed: u32 = report.get("failed-attempts")?.parse().ok()?;
     (failed >= FAILED_ATTEMPTS_PER_HOUR).then(|| format!("{failed} have failed in the last hour"))
 }
@@ -141,7 +142,7 @@ fn is_rate_limited(report: &Report) -> bool {
     report.all("last-failure").any(|line| line.contains("acme:error:rateLimited"))
 }
 
-/// The error in the first of these lines of Caddy's log that has one.
+/// The first error in the lines of Caddy's log that the report has under `key`.
 fn logged_error(report: &Report, key: &str) -> Option<String> {
     report.all(key).find_map(|line| {
         let entry: Value = serde_json::from_str(line).ok()?;

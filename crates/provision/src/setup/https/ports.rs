@@ -1,4 +1,5 @@
-//! Tests that a front host reaches the ports that get requests. Health checks use another port, so they do not show it.
+//! Tests that a front host reaches the service ports of its backends. Passing health checks do not prove that, because
+//! they use another port.
 
 use std::{collections::BTreeSet, net::SocketAddr};
 
@@ -13,7 +14,7 @@ use crate::{
     setup::plan::Findings,
 };
 
-/// Refuses a closed port of a new site, front host or host, and warns of other closed ports.
+/// Tests the ports. A closed port is an error if the site, the front host or the backend is new, and else a warning.
 pub(in crate::setup) fn check(
     session: &Session,
     options: &Https,
@@ -38,7 +39,8 @@ pub(in crate::setup) fn check(
         );
         let is_optional = |(backend, port): &(&Backend, u16)| backend.optional.contains(port);
         if !closed.iter().all(is_optional) {
-            if site.is_new || front.gains(site) || closed.iter().any(|it| it.0.is_new && !is_optional(it)) {
+            if site.is_new || front.adds_site(site) || closed.iter().any(|it| it.0.is_new && !is_optional(it))
+            {
                 return Err(Failure::new(
                     Exit::Rejected,
                     text,
@@ -76,7 +78,7 @@ fn check_peers(
             || (is_refused && peer.is_listening)
             || (is_refused
                 && peer.is_new
-                && !rejected(session, &front.host, &peer.ssh, vec![peer.address])?.is_empty());
+                && !rejected_by_firewall(session, &front.host, &peer.ssh, vec![peer.address])?.is_empty());
         if !is_closed {
             continue;
         }
@@ -86,7 +88,7 @@ fn check_peers(
             peer.address
         );
         let allow = format!("allow TCP port 80 from {from} on {to}");
-        if (peer.is_new || front.gains(site)) && !options.may_be_move() {
+        if (peer.is_new || front.adds_site(site)) && !options.may_be_move() {
             let next = format!("{allow}; then run the same command again");
             return Err(Failure::new(Exit::Rejected, text, Some(&next)));
         }
@@ -110,21 +112,24 @@ fn closed_ports<'a>(
     let known = front.facts.caddy.site(&site.site.service).map(|it| it.ports).unwrap_or_default();
     let mut closed = Vec::new();
     for backend in remote() {
-        // A listener must not take a port that a rollout is about to use.
+        // The test's temporary listener must not occupy a port that a rollout is about to use.
         let needs_test =
             |port| backend.is_new || !known.contains(&port) || (site.is_requested && !is_rolling);
         let refused: Vec<_> =
             backend.addresses().filter(|it| report.lists("refused", it) && needs_test(it.port())).collect();
         let blocked = backend.addresses().filter(|it| report.lists("blocked", it));
         closed.extend(
-            blocked.chain(rejected(session, front, &backend.ssh, refused)?).map(|it| (backend, it.port())),
+            blocked
+                .chain(rejected_by_firewall(session, front, &backend.ssh, refused)?)
+                .map(|it| (backend, it.port())),
         );
     }
     Ok(closed)
 }
 
-/// A firewall can refuse a connection just as an idle port does. A temporary listener tells them apart.
-fn rejected(
+/// Returns those of the `refused` addresses that a firewall rejects. A port on which nothing listens refuses connections
+/// in the same way, so this connects again while a temporary listener runs on `target`.
+fn rejected_by_firewall(
     session: &Session,
     front: &Host,
     target: &Destination,

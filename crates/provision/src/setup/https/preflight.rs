@@ -9,7 +9,8 @@ const OLDEST_CADDY: [u32; 3] = [2, 6, 0];
 
 /// Returns the warnings. `may_install` is `--install`.
 pub(in crate::setup) fn check(front: &Front, may_install: bool) -> Result<Vec<String>, Failure> {
-    let (host, mut warnings) = (&front.host, Vec::new());
+    let host = &front.host;
+    let mut warnings = Vec::new();
     let caddy = &host.facts.caddy;
     if let Some(other) = caddy.web_servers.iter().find(|name| *name != "caddy" || !caddy.is_running) {
         let next = "stop that program, or choose another host: `--front NAME`";
@@ -41,16 +42,16 @@ pub(in crate::setup) fn check(front: &Front, may_install: bool) -> Result<Vec<St
                 .to_owned(),
         );
     }
-    let private = format!(
+    let admin_socket_hint = format!(
         "put `admin unix//run/caddy/admin.sock` into the global options of {CADDYFILE}, add `RuntimeDirectory=caddy` to \
          the [Service] section with `systemctl edit caddy`, and restart Caddy"
     );
     match caddy.admin_endpoint() {
-        Some("off") => return Err(host.refusal("its Caddy cannot be reloaded, because of `admin off`", &private)),
+        Some("off") => return Err(host.refusal("its Caddy cannot be reloaded, because of `admin off`", &admin_socket_hint)),
         Some(endpoint) if endpoint.starts_with("unix/") => (),
         _ if caddy.caddyfile.is_none() => (),
         _ => warnings.push(format!(
-            "every local account, and so every service, can rewrite Caddy's configuration through its admin endpoint: {private}"
+            "every local account, and so every service, can rewrite Caddy's configuration through its admin endpoint: {admin_socket_hint}"
         )),
     }
     let backends = front.sites.iter().filter(|site| site.is_requested).flat_map(|site| &site.backends);

@@ -14,7 +14,7 @@ use crate::{
     resolve,
 };
 
-/// Every inspection of the front host transfers these files.
+/// The size limit of a site's files, such as its maintenance page. Every inspection of the front host transfers them.
 const FILE_LIMIT_BYTES: usize = 1 << 20;
 
 #[derive(Debug, Default)]
@@ -24,7 +24,7 @@ pub(in crate::setup) struct SiteRequest {
     /// The hosts that `--domain` or `--front` asks to serve the site.
     pub(in crate::setup) fronts: Vec<HostId>,
     /// Warnings about visitors who may still reach a host of `--no-front`.
-    pub(in crate::setup) doubts: Vec<String>,
+    pub(in crate::setup) warnings: Vec<String>,
     pub(in crate::setup) page: Option<String>,
     pub(in crate::setup) acme_root: Option<String>,
     pub(in crate::setup) directives: Option<String>,
@@ -60,20 +60,21 @@ impl SiteRequest {
             || args.port.is_some();
         let service = is_needed.then(|| service(args, hosts)).transpose()?;
         let mut fronts = Vec::new();
-        let mut doubts = Vec::new();
+        let mut warnings = Vec::new();
         if let Some(service) = &service {
             check_front_options(args, hosts, service)?;
             confirm_default_ca(session, args, hosts, service)?;
-            doubts = check_dropped_fronts(session, args, hosts, service).await?;
+            warnings = check_dropped_fronts(session, args, hosts, service).await?;
             if is_requested {
                 fronts = choose_fronts(session, args, hosts, service).await?;
             }
         }
-        Ok(Self { service, fronts, doubts, page, acme_root, directives })
+        Ok(Self { service, fronts, warnings, page, acme_root, directives })
     }
 }
 
-/// A new site does not inherit another one's CA, which may be a private one or one for tests.
+/// Asks for confirmation if a new site would use Let's Encrypt while another site uses a custom CA. The new site does
+/// not inherit that CA, which may be a private one or one for tests.
 fn confirm_default_ca(
     session: &Session,
     args: &Setup,
@@ -115,7 +116,7 @@ fn read(file: &Path) -> Result<String, Failure> {
 /// The service of `--service`, or else the only one that has a site, or the only one of the fleet.
 fn service(args: &Setup, hosts: &[Host]) -> Result<ServiceName, Failure> {
     let mut candidates: BTreeSet<ServiceName> = args.service.iter().cloned().collect();
-    // A new domain without a name must not replace the domain of another service.
+    // With `--domain` but no `--service`, do not default to the service that has a site: that would replace its domain.
     if candidates.is_empty() && args.https.domains.is_empty() {
         candidates.extend(hosts.iter().flat_map(|host| host.facts.caddy.sites()).map(|site| site.service));
     }
@@ -152,7 +153,8 @@ fn check_front_options(args: &Setup, hosts: &[Host], service: &ServiceName) -> R
     Ok(())
 }
 
-/// Returns the warnings. A host without the site is no error, so that an interrupted run can be repeated.
+/// Checks that the hosts of `--no-front` may stop serving the site, and returns the warnings. A host that no longer has
+/// the site is no error, so that an interrupted run can be repeated.
 async fn check_dropped_fronts(
     session: &Session,
     args: &Setup,
@@ -216,7 +218,8 @@ async fn choose_fronts(
     Ok(if options.fronts.is_empty() { names } else { options.fronts.clone() })
 }
 
-/// `has_own_ca`: a private CA may see DNS records that this machine does not.
+/// Checks that the domain resolves to the front hosts. With `has_own_ca`, a domain that does not resolve is only a
+/// warning, because a private CA may see DNS records that this machine does not.
 fn check_domain(
     session: &Session,
     domain: &Domain,
@@ -236,7 +239,7 @@ fn check_domain(
         );
         return Err(Failure::new(Exit::Rejected, text, Some(&next)));
     }
-    // Behind NAT or a floating address, the host does not know its public address.
+    // Only a warning: behind NAT or a floating address, the host does not know its public address.
     let foreign: Vec<_> = found.difference(own).collect();
     if !foreign.is_empty() {
         let lack =

@@ -67,7 +67,8 @@ impl Planner<'_> {
         addresses.len() == self.hosts.len() && !self.findings.needs_ipv6
     }
 
-    /// Warns if the fleet uses a network of its own, which a new host has too, but would not use without `--address`.
+    /// Warns if the fleet communicates over a separate network, not the one that SSH uses, and a new host is attached to
+    /// that network but would not use it without `--address`.
     pub(super) fn unused_network(&self, host: &Host, address: SocketAddr) -> Option<String> {
         let oldest = self
             .hosts
@@ -92,7 +93,8 @@ impl Planner<'_> {
         self.findings.routes.get(&host.name()).copied().unwrap_or_default()
     }
 
-    /// The listen address of a new agent that must accept this machine at another address than its own.
+    /// The wildcard address for a new agent to listen on, if this machine reaches the host only at its SSH address, and
+    /// not at `address`.
     pub(super) fn wildcard(&self, host: &Host, address: SocketAddr) -> Option<IpAddr> {
         let ssh_address = host.facts.ssh_address.filter(|_| self.route(host) == Route::SshAddress)?;
         // On Linux, `[::]` accepts IPv4 too.

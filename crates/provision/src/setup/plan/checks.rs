@@ -37,7 +37,8 @@ pub(super) fn platform(host: &Host, programs: &Programs) -> Result<(), Failure> 
 }
 
 pub(super) fn membership(host: &Host, planner: &Planner<'_>) -> Result<(), Failure> {
-    let (fleet, name) = (planner.fleet, host.name());
+    let fleet = planner.fleet;
+    let name = host.name();
     if host.is_foreign(planner.ca) {
         let cause = format!("it has an agent's configuration or state, but not the CA of fleet {fleet}");
         let foreign = planner.hosts.iter().filter(|it| it.is_foreign(planner.ca));
@@ -65,7 +66,7 @@ pub(super) fn membership(host: &Host, planner: &Planner<'_>) -> Result<(), Failu
     Ok(())
 }
 
-/// Validates the planned configuration of one of `hosts` hosts.
+/// Validates a host's planned configuration. `hosts` is the size of the fleet.
 pub(super) fn settings(
     host: &Host,
     files: &ConfigFiles,
@@ -134,7 +135,8 @@ pub(super) fn borrowed_account<'a>(host: &Host, service: &'a Service) -> Option<
 }
 
 pub(super) fn warnings(host: &Host, settings: &Settings, inventory: &Inventory) -> Vec<String> {
-    let (facts, mut warnings) = (&host.facts, Vec::new());
+    let facts = &host.facts;
+    let mut warnings = Vec::new();
     let own_version = env!("CARGO_PKG_VERSION");
     if let Some(version) = facts.version.as_ref().filter(|text| text.split(' ').nth(1) != Some(own_version)) {
         warnings.push(format!(

@@ -5,13 +5,14 @@ use std::net::SocketAddr;
 use api::{Exit, Failure};
 use model::{HostId, ServiceName};
 
-use super::{Host, HostPlan, Planner, sites::Wanted};
+use super::{Host, HostPlan, Planner, sites::DesiredSite};
 use crate::{
     join,
     setup::https::{HTTP_PORT, Peer},
 };
 
-/// Let's Encrypt issues five certificates a week for a name. That leaves two for replacing hosts.
+/// Each front host needs its own certificate, and Let's Encrypt issues five a week for a name. A limit of three leaves
+/// two for replacing hosts.
 pub(super) const FRONT_LIMIT: usize = 3;
 
 impl Planner<'_> {
@@ -39,7 +40,7 @@ impl Planner<'_> {
 }
 
 /// The hosts to which `front` forwards the site's ACME challenges.
-pub(super) fn peers(wanted: &Wanted<'_>, front: &HostId, plans: &[HostPlan]) -> Vec<Peer> {
+pub(super) fn peers(wanted: &DesiredSite<'_>, front: &HostId, plans: &[HostPlan]) -> Vec<Peer> {
     if !wanted.site.forwards_challenges {
         return Vec::new();
     }

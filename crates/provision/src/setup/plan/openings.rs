@@ -1,4 +1,4 @@
-//! Finds the rules that the hosts' firewalls lack, and the ports that are open too far.
+//! Finds the rules that the hosts' firewalls lack, and the ports that are exposed too widely.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// A connection that the fleet needs.
-struct Need<'a> {
+struct RequiredConnection<'a> {
     port: u16,
     path: Path<'a>,
     /// The source that its rule would name. `None` is everyone.
@@ -34,11 +34,13 @@ impl Planner<'_> {
         let mut ports = BTreeMap::<_, BTreeSet<u16>>::new();
         let mut forbidden = BTreeSet::new();
         let needs = self
-            .agent_needs(plan, firewall, inventory)
+            .agent_connections(plan, firewall, inventory)
             .into_iter()
-            .chain(site_needs(plan, inventory, fronts));
-        for Need { port, path, rule_source } in needs.filter(|need| !firewall.admits(need.port, need.path)) {
-            // A narrower rule for visitors may be meant, as for a CDN.
+            .chain(site_connections(plan, inventory, fronts));
+        for RequiredConnection { port, path, rule_source } in
+            needs.filter(|need| !firewall.admits(need.port, need.path))
+        {
+            // A narrower rule for visitors may be intentional, as for a CDN.
             let is_limited = path.from.is_none() && firewall.has_rule_for(port);
             let zone = firewall.zone(path).cloned();
             let opens_to_all = ports.get(&(None, zone.clone())).is_some_and(|open| open.contains(&port));
@@ -51,14 +53,14 @@ impl Planner<'_> {
         (ports.into_iter().map(|((from, zone), ports)| Opening { ports, from, zone }).collect(), forbidden)
     }
 
-    /// The port needs a certificate, and laptops and CI have no fixed addresses. So it is opened to everyone, unless the
-    /// user has limited it or uses a tunnel.
-    fn agent_needs<'a>(
+    /// The connections that the agent's port must accept. The agent requires a client certificate, and laptops and CI
+    /// have no fixed addresses. So the port is opened to everyone, unless the user has limited it or uses a tunnel.
+    fn agent_connections<'a>(
         &self,
         plan: &'a HostPlan,
         firewall: &Firewall,
         inventory: &Inventory,
-    ) -> Vec<Need<'a>> {
+    ) -> Vec<RequiredConnection<'a>> {
         let facts = &plan.host.facts;
         let agent = &plan.settings.agent;
         let port = agent.listen.port();
@@ -70,7 +72,7 @@ impl Planner<'_> {
             callers.extend(facts.ssh_client.zip(facts.ssh_address.filter(is_listening)));
         }
         let is_limited = has_tunnel || firewall.has_rule_for(port);
-        let need = |(from, to)| Need {
+        let need = |(from, to)| RequiredConnection {
             port,
             path: path(facts, Some(from), to),
             rule_source: is_limited.then_some(from),
@@ -78,7 +80,8 @@ impl Planner<'_> {
         callers.into_iter().map(need).collect()
     }
 
-    /// Warns of the ports of services that this run adds to the host, or gives a domain.
+    /// Warns of service ports that let visitors bypass Caddy, or that the firewall closes. Covers only the services that
+    /// this run adds to the host or gives a domain.
     pub(super) fn port_warnings(&self, plan: &HostPlan, fronts: &[Front]) -> BTreeSet<String> {
         let facts = &plan.host.facts;
         let mut warnings = BTreeSet::new();
@@ -124,18 +127,22 @@ impl Planner<'_> {
     }
 }
 
-fn site_needs<'a>(plan: &'a HostPlan, inventory: &Inventory, fronts: &[Front]) -> Vec<Need<'a>> {
+fn site_connections<'a>(
+    plan: &'a HostPlan,
+    inventory: &Inventory,
+    fronts: &[Front],
+) -> Vec<RequiredConnection<'a>> {
     let facts = &plan.host.facts;
     let mut needs = Vec::new();
     if let Some(front) =
         fronts.iter().find(|front| front.host.name() == plan.host.name() && !front.sites.is_empty())
     {
         let visitors = path(facts, None, public_address(plan));
-        needs.extend(CADDY_PORTS.map(|port| Need { port, path: visitors, rule_source: None }));
+        needs.extend(CADDY_PORTS.map(|port| RequiredConnection { port, path: visitors, rule_source: None }));
         for peer in front.sites.iter().flat_map(|site| &site.peers) {
             let from = Some(peer.address.ip());
             let path = path(facts, from, plan.settings.agent.advertise.ip());
-            needs.push(Need { port: HTTP_PORT, path, rule_source: from });
+            needs.push(RequiredConnection { port: HTTP_PORT, path, rule_source: from });
         }
     }
     for (front, _, backend) in sites_of(plan, fronts) {
@@ -143,12 +150,12 @@ fn site_needs<'a>(plan: &'a HostPlan, inventory: &Inventory, fronts: &[Front]) -
         let Some(from) = from.map(|(_, address)| address.ip()) else { continue };
         let path = path(facts, Some(from), backend.ip);
         let ports = backend.ports.iter().copied().chain([backend.check.listen.port()]);
-        needs.extend(ports.map(|port| Need { port, path, rule_source: Some(from) }));
+        needs.extend(ports.map(|port| RequiredConnection { port, path, rule_source: Some(from) }));
     }
     needs
 }
 
-/// The sites that this host serves requests of.
+/// The sites for which this host is a backend.
 fn sites_of<'a>(
     plan: &HostPlan,
     fronts: &'a [Front],
@@ -160,7 +167,8 @@ fn sites_of<'a>(
     })
 }
 
-/// The address at which visitors arrive. Behind NAT, that is the private one at which SSH arrives too, unless it uses a VPN.
+/// The host's address at which visitors arrive. Behind NAT, that is the private address at which SSH arrives too,
+/// unless SSH comes through a VPN.
 fn public_address(plan: &HostPlan) -> IpAddr {
     let facts = &plan.host.facts;
     let behind_nat = facts.ipv4_address().filter(|ip| !is_shared(*ip));

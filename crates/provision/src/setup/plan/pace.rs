@@ -8,15 +8,15 @@ use model::{Policy, ServiceName, fleet::LEVEL_5};
 use super::{HostPlan, Planner};
 use crate::facts::version_number;
 
-/// Caddy checks every port, so the interval grows by this much for every ten hosts.
+/// The health check interval for every ten hosts. It grows with the fleet, because Caddy checks each port of each host.
 const FAST_INTERVAL_MS: usize = 200;
 
 /// Whether an agent with this `--version` knows `beside_fallback` and `after_canary`.
-pub(in crate::setup) fn supports_pace(version: &str) -> bool {
+pub(in crate::setup) fn supports_fast_rollouts(version: &str) -> bool {
     version_number(version).is_none_or(|number| number >= [0, 5, 0])
 }
 
-/// The keys of a site's balancer that time its checks.
+/// The TOML keys of a site's balancer that set the interval and thresholds of its health checks.
 pub(super) fn check_keys(is_fast: bool, hosts: usize) -> String {
     match is_fast {
         true => format!(r#"interval = "{}ms", fall = 1, rise = 1"#, FAST_INTERVAL_MS * hosts.div_ceil(10)),
@@ -28,15 +28,15 @@ impl Planner<'_> {
     /// Whether the fleet is at level 5, or will be once it has formed.
     pub(super) fn has_level_5(&self) -> bool {
         let mut versions = self.hosts.iter().filter_map(|host| host.facts.version.as_deref());
-        let is_level = !self.record.formed || self.status.fleet_level >= LEVEL_5;
-        is_level && versions.all(supports_pace) && !self.findings.has_old_programs
+        let level_suffices = !self.record.formed || self.status.fleet_level >= LEVEL_5;
+        level_suffices && versions.all(supports_fast_rollouts) && !self.findings.has_old_programs
     }
 
-    pub(super) fn is_named_fast(&self, service: &ServiceName) -> bool {
+    pub(super) fn is_fast_requested(&self, service: &ServiceName) -> bool {
         self.args.fast && self.args.service.contains(service)
     }
 
-    /// Whether no host has had the balancer of this service's site.
+    /// Whether the service gets its first site: no host has the file that configures the site's balancer.
     pub(super) fn is_new_site(&self, service: &ServiceName) -> bool {
         let file = config::https_file(service.as_str());
         self.hosts.iter().all(|host| !host.facts.files.0.contains_key(&file))
@@ -73,7 +73,7 @@ impl Planner<'_> {
                     .hosts
                     .iter()
                     .any(|host| !host.is_new() && host.facts.files.services().contains(name.as_str()));
-            self.is_named_fast(name)
+            self.is_fast_requested(name)
                 || (gets_site && self.is_new_site(name) && !has_own_policy)
                 || (!is_known && service.port().is_none())
         });

@@ -35,7 +35,8 @@ impl Planner<'_> {
     /// Warnings about options that the host's files contradict.
     pub(super) fn ignored_options(&self, host: &Host, files: &ConfigFiles) -> Vec<String> {
         let is_named = host.is_new() || self.args.hosts.is_empty() || self.args.hosts.contains(&host.ssh);
-        let (declared, mut warnings) = (files.services(), Vec::new());
+        let declared = files.services();
+        let mut warnings = Vec::new();
         let services =
             if self.args.service.is_empty() { self.https.service.as_slice() } else { &self.args.service };
         for name in services.iter().filter(|name| is_named && declared.contains(name.as_str())) {
@@ -77,7 +78,8 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// One file with the settings of the oldest host that has the service, and with the values of the options.
+    /// The text of a service file that copies the settings of the oldest host with the service. `--port`, `--probe` and
+    /// `--user` override those settings.
     fn copy_service(&self, name: &ServiceName) -> Option<String> {
         let existing = self.hosts.iter().filter(|host| !host.is_new());
         let mut files = existing
@@ -88,7 +90,7 @@ impl Planner<'_> {
             files.value(&[&["service", name.as_str()], keys].concat()) != Some(requested)
         };
         if self.options().any(differs) {
-            // A tilde sorts last, so these values win.
+            // Files are merged in name order, and "~" sorts last, so these values win.
             files.0.insert("~".into(), files::options(name, user.as_deref(), *port, probe.as_deref()));
         }
         Some(files.service_text(name))

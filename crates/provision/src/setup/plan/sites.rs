@@ -20,7 +20,7 @@ const FIRST_CHECK_PORT: u16 = 8079;
 const BESIDE_OFFSET: usize = 100;
 
 /// A site after this run, and the hosts whose Caddy serves it.
-pub(super) struct Wanted<'a> {
+pub(super) struct DesiredSite<'a> {
     pub(super) site: Site,
     pub(super) fronts: Vec<&'a Host>,
 }
@@ -36,13 +36,13 @@ fn check_domains(other: &Site, wanted: &[crate::options::Domain]) -> Result<(), 
 
 impl Planner<'_> {
     /// The sites that the hosts have, changed as the options ask.
-    pub(super) fn sites(&self) -> Result<Vec<Wanted<'_>>, Failure> {
-        let mut sites: BTreeMap<ServiceName, Wanted<'_>> = BTreeMap::new();
+    pub(super) fn sites(&self) -> Result<Vec<DesiredSite<'_>>, Failure> {
+        let mut sites: BTreeMap<ServiceName, DesiredSite<'_>> = BTreeMap::new();
         for host in self.hosts {
             for site in host.facts.caddy.sites() {
                 sites
                     .entry(site.service.clone())
-                    .or_insert(Wanted { site, fronts: Vec::new() })
+                    .or_insert(DesiredSite { site, fronts: Vec::new() })
                     .fronts
                     .push(host);
             }
@@ -71,7 +71,7 @@ impl Planner<'_> {
                 (Some(directory), _) => (Some(directory.to_owned()), options.acme_root.is_some()),
                 (None, Some(old)) => (old.acme_directory.clone(), old.has_acme_root),
             };
-            let features = old.as_ref().map_or_else(Features::of_new_site, |old| old.features.clone());
+            let features = old.as_ref().map_or_else(Features::for_new_site, |old| old.features.clone());
             let ports = old.map(|old| old.ports).unwrap_or_default();
             let site = Site {
                 service: service.clone(),
@@ -82,7 +82,7 @@ impl Planner<'_> {
                 features,
                 forwards_challenges: fronts.len() > 1,
             };
-            sites.insert(service.clone(), Wanted { site, fronts });
+            sites.insert(service.clone(), DesiredSite { site, fronts });
         } else if options.no_domain {
             // A missing site is no error, so that an interrupted run can be repeated.
             sites.remove(service);
@@ -106,11 +106,11 @@ impl Planner<'_> {
         Ok(sites.into_values().collect())
     }
 
-    /// Writes the same balancer for each site on all hosts of its service, and removes that of `--no-domain`. Returns the
-    /// services that have a site's balancer, but no site.
+    /// Gives all hosts of each site's service the same balancer file. With `--no-domain`, removes that service's file.
+    /// Returns the services that still have a balancer file, although no front host serves their site.
     pub(super) fn add_balancers(
         &self,
-        sites: &[Wanted<'_>],
+        sites: &[DesiredSite<'_>],
         drafts: &mut [Draft<'_>],
     ) -> Result<BTreeSet<ServiceName>, Failure> {
         for wanted in sites {
@@ -161,7 +161,7 @@ impl Planner<'_> {
 
     fn balancer_file(
         &self,
-        wanted: &Wanted<'_>,
+        wanted: &DesiredSite<'_>,
         members: &mut [&mut Draft<'_>],
         from: &str,
     ) -> Result<String, Failure> {
@@ -179,7 +179,7 @@ impl Planner<'_> {
         let requested = self.args.port.filter(|_| self.https.service.as_ref() == Some(service));
         let configured = || members.iter().find_map(|it| number(&it.files, service, &["port"]));
         let port = requested.or(number(&earlier, service, &["port"])).or_else(configured);
-        let port = port.or_else(|| self.defined(service, "port")?.parse().ok()).ok_or_else(|| {
+        let port = port.or_else(|| self.release_setting(service, "port")?.parse().ok()).ok_or_else(|| {
             Failure::new(Exit::Usage, format!("Caddy needs the port of {service}"), Some("add `--port PORT`"))
         })?;
         let mut used = self.used_ports(members);
@@ -194,17 +194,19 @@ impl Planner<'_> {
             .or_else(|| (1024..=FIRST_CHECK_PORT).rev().find(|it| !used.contains(it)))
             .unwrap_or(FIRST_CHECK_PORT);
         let mut beside = number(&earlier, service, &["beside"]);
-        let is_renewed = earlier.0.is_empty() || self.is_named_fast(service);
-        let is_fast = is_renewed || number(&earlier, service, &["balancer", "fall"]) == Some(1);
+        let resets_settings = earlier.0.is_empty() || self.is_fast_requested(service);
+        let is_fast = resets_settings || number(&earlier, service, &["balancer", "fall"]) == Some(1);
         let checks = pace::check_keys(is_fast, members.len());
-        let falls_back =
-            (is_renewed && self.has_level_5()) || value(&earlier, service, &["beside_fallback"]).is_some();
+        let falls_back = (resets_settings && self.has_level_5())
+            || value(&earlier, service, &["beside_fallback"]).is_some();
         let adds_beside = match members {
             _ if beside.is_some() || self.findings.without_beside.contains(service) => false,
             [only] => self.needs_beside(wanted, only),
             _ => {
                 let has = |key| members.iter().any(|draft| self.has_key(draft, service, key));
-                is_renewed && falls_back && !["beside", "instances_at_once", "socket"].into_iter().any(has)
+                resets_settings
+                    && falls_back
+                    && !["beside", "instances_at_once", "socket"].into_iter().any(has)
             }
         };
         if adds_beside {
@@ -226,11 +228,11 @@ port = {port}
     }
 
     fn has_key(&self, draft: &Draft<'_>, service: &ServiceName, key: &str) -> bool {
-        value(&draft.files, service, &[key]).is_some() || self.defined(service, key).is_some()
+        value(&draft.files, service, &[key]).is_some() || self.release_setting(service, key).is_some()
     }
 
     /// Whether the only host of a service must start new releases beside old ones. Warns if it cannot.
-    fn needs_beside(&self, wanted: &Wanted<'_>, draft: &mut Draft<'_>) -> bool {
+    fn needs_beside(&self, wanted: &DesiredSite<'_>, draft: &mut Draft<'_>) -> bool {
         let service = &wanted.site.service;
         let has = |key| self.has_key(draft, service, key);
         let is_old_agent =
@@ -266,12 +268,13 @@ port = {port}
         used
     }
 
-    /// The ports of a service's processes, on both sides.
+    /// The ports of all instances of a service, including their second ports for blue-green updates.
     fn ports(&self, name: &ServiceName, service: &Service) -> Vec<u16> {
-        let defined =
-            |key: &str| self.defined(name, key).filter(|_| !service.host_keys.contains(key))?.parse().ok();
-        let (port, instances) =
-            (service.port().or_else(|| defined("port")), defined("instances").unwrap_or(service.instances));
+        let defined = |key: &str| {
+            self.release_setting(name, key).filter(|_| !service.host_keys.contains(key))?.parse().ok()
+        };
+        let port = service.port().or_else(|| defined("port"));
+        let instances = defined("instances").unwrap_or(service.instances);
         port.into_iter()
             .chain(service.beside)
             .flat_map(|first| (first..=u16::MAX).take(instances.into()))
@@ -279,7 +282,7 @@ port = {port}
     }
 
     /// A key of the service in the release that is being deployed, or else in the last completed one.
-    fn defined(&self, service: &ServiceName, key: &str) -> Option<&str> {
+    fn release_setting(&self, service: &ServiceName, key: &str) -> Option<&str> {
         let status = self.status.service(service.as_str())?;
         let release =
             status.active.as_ref().and_then(|it| it.target.as_ref()).or(status.completed.as_ref())?;
@@ -289,13 +292,13 @@ port = {port}
 
     pub(super) fn plan_fronts(
         &self,
-        sites: &[Wanted<'_>],
+        sites: &[DesiredSite<'_>],
         plans: &[HostPlan],
     ) -> Result<Vec<Front>, Failure> {
         let mut fronts = Vec::new();
         for host in self.hosts {
             let is_front =
-                |wanted: &&Wanted<'_>| wanted.fronts.iter().any(|front| front.name() == host.name());
+                |wanted: &&DesiredSite<'_>| wanted.fronts.iter().any(|front| front.name() == host.name());
             let own = sites.iter().filter(is_front).map(|wanted| self.plan_site(wanted, &host.name(), plans));
             let mut front = Front { host: host.clone(), sites: own.collect(), warnings: Vec::new() };
             // The directives may restrict access, so the site must not be written without them.
@@ -315,7 +318,7 @@ port = {port}
                 let text = "more than three front hosts can exceed Let's Encrypt's limits; drop one with `--no-front NAME`";
                 front.warnings.push(text.to_owned());
             }
-            if front.sites.iter().any(|it| it.is_requested || self.is_named_fast(&it.site.service)) {
+            if front.sites.iter().any(|it| it.is_requested || self.is_fast_requested(&it.site.service)) {
                 front.warnings.extend(preflight::logged_checks(&front));
             }
             let caddy = &host.facts.caddy;
@@ -323,14 +326,14 @@ port = {port}
                 fronts.push(front);
             }
         }
-        // An old Caddy is the likeliest to reject a directive.
+        // Configure old versions of Caddy first, because they are the likeliest to reject a directive.
         fronts.sort_by_key(|front| front.host.facts.caddy.is_recent());
-        // A new front host asks for its certificate at once, so the others must already forward its challenges.
-        fronts.sort_by_key(|front| front.sites.iter().any(|site| front.gains(site)));
+        // New front hosts go last: each requests its certificate at once, so the others must already forward challenges.
+        fronts.sort_by_key(|front| front.sites.iter().any(|site| front.adds_site(site)));
         Ok(fronts)
     }
 
-    fn plan_site(&self, wanted: &Wanted<'_>, front: &HostId, plans: &[HostPlan]) -> FrontSite {
+    fn plan_site(&self, wanted: &DesiredSite<'_>, front: &HostId, plans: &[HostPlan]) -> FrontSite {
         let name = &wanted.site.service;
         let backend = |HostPlan { host, settings, .. }: &HostPlan| {
             let service = settings.services.get(name)?;
@@ -343,11 +346,11 @@ port = {port}
                 .and_then(|it| Some(self.ports(name, it.services.get(name)?)));
             let others = settings.services.iter().filter(|(other, _)| *other != name);
             let others: Vec<u16> = others.flat_map(|(other, service)| self.ports(other, service)).collect();
-            // With `beside`, a former port is idle during every second release.
+            // Keep a previous port that may still serve. With `beside`, even an idle one may: releases alternate ports.
             let may_serve = |port: &u16| service.beside.is_some() || host.facts.ports_in_use.contains(port);
-            for former in before.iter().flat_map(|before| before.iter().chain(&wanted.site.ports)) {
-                if may_serve(former) && !ports.contains(former) && !others.contains(former) {
-                    ports.push(*former);
+            for old_port in before.iter().flat_map(|before| before.iter().chain(&wanted.site.ports)) {
+                if may_serve(old_port) && !ports.contains(old_port) && !others.contains(old_port) {
+                    ports.push(*old_port);
                 }
             }
             ports.sort_unstable();
@@ -372,10 +375,10 @@ port = {port}
         let backends: Vec<Backend> = plans.iter().filter_map(backend).collect();
         let ports: BTreeSet<u16> = backends.iter().flat_map(|it| it.ports.iter().copied()).collect();
         let is_named = self.https.service.as_ref() == Some(name);
-        // A further front host gets the files of the first one.
-        let asset = |given: &Option<String>, file: String| {
+        // Unless an option provides the file, copy it from a front host that already has it.
+        let asset = |provided: &Option<String>, file: String| {
             let known = || wanted.fronts.iter().find_map(|host| host.facts.caddy.files.get(&file).cloned());
-            given.clone().filter(|_| is_named).or_else(known)
+            provided.clone().filter(|_| is_named).or_else(known)
         };
         FrontSite {
             site: Site { ports: ports.into_iter().collect(), ..wanted.site.clone() },

@@ -124,7 +124,7 @@ impl Fleet {
     }
 }
 
-fn written(plan: &HostPlan) -> Vec<&str> {
+fn written_files(plan: &HostPlan) -> Vec<&str> {
     plan.files.iter().map(|(name, _)| name.as_str()).collect()
 }
 
@@ -136,7 +136,7 @@ fn web(plan: &HostPlan) -> &config::Service {
 fn a_new_fleet_gets_tls_and_a_service_account() {
     for options in [WEB, "--service web --port 8080", "--service web"] {
         for plan in Fleet::default().with_new_hosts(3).plan(options).unwrap() {
-            assert_eq!(written(&plan), [FLEET_FILE, INVENTORY_FILE, WEB_FILE, HOST_FILE]);
+            assert_eq!(written_files(&plan), [FLEET_FILE, INVENTORY_FILE, WEB_FILE, HOST_FILE]);
             assert!(
                 plan.settings.transport.tls.is_some()
                     && plan.accounts.contains("web")
@@ -187,7 +187,7 @@ fn added_hosts_cannot_form_a_cluster_by_themselves() {
 fn agents_restart_only_if_bootstrap_expect_is_no_longer_a_majority() {
     for (added, refresh) in [(2, Refresh::Reload), (3, Refresh::Restart)] {
         let plans = Fleet::running(3).with_new_hosts(added).plan(WEB).unwrap();
-        assert_eq!((written(&plans[0]), plans[0].refresh), (vec![INVENTORY_FILE], Some(refresh)));
+        assert_eq!((written_files(&plans[0]), plans[0].refresh), (vec![INVENTORY_FILE], Some(refresh)));
     }
 }
 
@@ -199,7 +199,7 @@ fn edits_are_kept_and_copied_to_new_hosts() {
     fleet.edit(1, WEB_FILE, "# socket", "socket");
     fleet.edit(1, INVENTORY_FILE, "\"h1\",", "\"h1\", zone = \"a\",");
     let plans = fleet.plan(WEB).unwrap();
-    assert_eq!((written(&plans[0]), written(&plans[1])), (vec![INVENTORY_FILE], vec![]));
+    assert_eq!((written_files(&plans[0]), written_files(&plans[1])), (vec![INVENTORY_FILE], vec![]));
     assert!(web(&plans[2]).port() == Some(9090) && web(&plans[2]).balancer.is_some());
     for (plan, warning) in
         plans.iter().zip(["--port is ignored", "add { host = \"h3\"", "differs from that of h2"])
@@ -219,7 +219,7 @@ fn existing_file_on_new_host_is_merged() {
 #[test]
 fn a_second_service_gets_its_own_file_and_account() {
     let plan = &Fleet::running(1).plan("--service api --port 80").unwrap()[0];
-    assert_eq!((written(plan), plan.refresh), (vec!["40-service-api.toml"], Some(Refresh::Reload)));
+    assert_eq!((written_files(plan), plan.refresh), (vec!["40-service-api.toml"], Some(Refresh::Reload)));
     assert_eq!(plan.accounts, BTreeSet::from(["api".to_owned()]));
     assert!(plan.warnings[0].contains("cannot listen on port 80"));
 }
@@ -315,12 +315,12 @@ fn preexisting_account_warns() {
 #[test]
 fn adding_host_warns_if_existing_services_differ() {
     let mut fleet = Fleet::running(2).with_new_hosts(1);
-    assert!(fleet.whole_plan("").unwrap().doubts.is_empty());
+    assert!(fleet.whole_plan("").unwrap().warnings_to_confirm.is_empty());
     fleet.file(0, "40-service-redis.toml").push_str("service.redis.user = 'redis'");
-    let choice = fleet.whole_plan("").unwrap().doubts.concat();
+    let warning = fleet.whole_plan("").unwrap().warnings_to_confirm.concat();
     assert!(
-        choice.contains("h3 will get the services of h1, and run redis, web, although h2 runs web"),
-        "{choice}"
+        warning.contains("h3 will get the services of h1, and run redis, web, although h2 runs web"),
+        "{warning}"
     );
-    assert!(fleet.whole_plan("--only --service web").unwrap().doubts.is_empty());
+    assert!(fleet.whole_plan("--only --service web").unwrap().warnings_to_confirm.is_empty());
 }

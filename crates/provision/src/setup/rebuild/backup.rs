@@ -21,7 +21,7 @@ pub(in crate::setup) struct Backup {
     non_voters: BTreeSet<String>,
 }
 
-/// A part of the first line.
+/// The needed fields of the backup's first JSON line.
 #[derive(Deserialize)]
 struct Header {
     name: String,
@@ -34,7 +34,7 @@ struct Voter {
     node: String,
 }
 
-/// A part of the second line.
+/// The needed fields of the backup's second JSON line.
 #[derive(Deserialize)]
 struct State {
     hosts: BTreeMap<String, IgnoredAny>,
@@ -83,8 +83,9 @@ impl Backup {
             let request = v1::ClusterRecoverRequest { lost, by: by(), ..Default::default() };
             session.client.recover(request, Some(&self.content)).await?;
         }
-        let goal = ("the backup is not restored", "read `journalctl -t deployinatord` on the host");
-        let restored = cluster::poll(session, goal, timeout, async |client| {
+        let timeout_message =
+            ("the backup is not restored", "read `journalctl -t deployinatord` on the host");
+        let restored = cluster::poll(session, timeout_message, timeout, async |client| {
             let cluster = cluster::show(client).await?;
             if cluster.cluster == empty { Err("the empty cluster still answers".into()) } else { Ok(cluster) }
         });
@@ -95,7 +96,7 @@ impl Backup {
             let request = v1::RemoveHostRequest { host: old.host, by: by() };
             session.client.operate(Operation::RemoveHost(request)).await?;
         }
-        // The backup has the user's policies.
+        // The backup has restored the user's policies, which must not be overwritten.
         session.local.record.pending_policies.clear();
         session.local.record.rebuild.get_or_insert_default().is_restored = true;
         session.local.save()

@@ -20,7 +20,7 @@ use crate::{
 fn store(disk: &Disk) -> Store {
     let database = Database::builder().create_with_backend(disk.clone()).unwrap();
     let store = Store::new("a disk in memory".into(), database).unwrap();
-    store.tables().unwrap();
+    store.create_tables().unwrap();
     store
 }
 
@@ -39,8 +39,8 @@ async fn append(store: &mut Store, index: u64) -> Pin<Box<dyn Future<Output = io
     Box::pin(async move { flushed.await.expect("missing response") })
 }
 
-async fn with_timeout<T>(answer: impl Future<Output = T>) -> T {
-    timeout(Duration::from_secs(30), answer).await.expect("waited 30 s for a flush")
+async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
+    timeout(Duration::from_secs(30), future).await.expect("waited 30 s for a flush")
 }
 
 async fn indices(store: &mut Store) -> Vec<u64> {
@@ -78,7 +78,7 @@ async fn writes_during_flush_join_the_next_flush() {
     drop(append(&mut live, 0).await);
     disk.wait_for_blocked_flush();
     let (ack, flushed) = Types::<Tally>::oneshot();
-    let meanwhile = in_background(&live, |mut store| {
+    let writes = in_background(&live, |mut store| {
         futures_util::FutureExt::now_or_never(async {
             let signal = IOFlushed::<Types<Tally>>::signal(ack);
             RaftLogStorage::<Types<Tally>>::append(&mut store, [entry(1), entry(2)], signal).await.unwrap();
@@ -86,16 +86,16 @@ async fn writes_during_flush_join_the_next_flush() {
             (indices(&mut store).await, store.last::<Tally>().unwrap())
         })
     });
-    let seen = timeout(Duration::from_secs(30), meanwhile).await;
+    let result = timeout(Duration::from_secs(30), writes).await;
     disk.hold_flushes(false);
     assert_eq!(
-        seen.expect("writes should not wait for the flush").unwrap(),
+        result.expect("writes should not wait for the flush").unwrap(),
         Some((vec![0, 1, 2], Some(entry(2).log_id)))
     );
     with_timeout(flushed).await.unwrap().unwrap();
-    let mut after = store(&disk.after_power_loss());
-    assert_eq!(indices(&mut after).await, [0, 1, 2]);
-    assert_eq!(after.get(KEY_COMMITTED).unwrap(), Some(entry(1).log_id));
+    let mut reopened = store(&disk.after_power_loss());
+    assert_eq!(indices(&mut reopened).await, [0, 1, 2]);
+    assert_eq!(reopened.get(KEY_COMMITTED).unwrap(), Some(entry(1).log_id));
 }
 
 #[tokio::test]
@@ -117,10 +117,10 @@ async fn flush_after_close_fails() {
 /// Runs a blocking store operation on another thread.
 fn in_background<T: Send + 'static>(
     store: &Store,
-    act: impl FnOnce(Store) -> T + Send + 'static,
+    operation: impl FnOnce(Store) -> T + Send + 'static,
 ) -> tokio::task::JoinHandle<T> {
     let store = store.clone();
-    tokio::task::spawn_blocking(move || act(store))
+    tokio::task::spawn_blocking(move || operation(store))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -138,9 +138,9 @@ async fn saving_vote_flushes_earlier_entries() {
     assert!(timeout(Duration::ZERO, &mut ack).await.is_err());
     disk.hold_flushes(false);
     with_timeout(voted).await.unwrap().unwrap();
-    let mut after = store(&disk.after_power_loss());
-    assert_eq!(after.get::<Vote<Tally>>(KEY_VOTE).unwrap(), Some(vote));
-    assert_eq!(indices(&mut after).await, [0]);
+    let mut reopened = store(&disk.after_power_loss());
+    assert_eq!(reopened.get::<Vote<Tally>>(KEY_VOTE).unwrap(), Some(vote));
+    assert_eq!(indices(&mut reopened).await, [0]);
     with_timeout(ack).await.unwrap();
 }
 
@@ -155,7 +155,7 @@ async fn truncate_and_purge_during_flush_persist() {
     disk.hold_flushes(true);
     let ack = append(&mut live, 3).await;
     disk.wait_for_blocked_flush();
-    let cut = in_background(&live, |mut store| {
+    let truncation = in_background(&live, |mut store| {
         futures_util::FutureExt::now_or_never(async {
             RaftLogStorage::<Types<Tally>>::truncate_after(&mut store, Some(entry(1).log_id)).await?;
             RaftLogStorage::<Types<Tally>>::purge(&mut store, entry(0).log_id).await
@@ -163,7 +163,7 @@ async fn truncate_and_purge_during_flush_persist() {
     });
     disk.hold_flushes(false);
     with_timeout(ack).await.unwrap();
-    with_timeout(cut).await.unwrap().expect("future should be ready immediately").unwrap();
+    with_timeout(truncation).await.unwrap().expect("future should be ready immediately").unwrap();
     assert_eq!(indices(&mut live).await, [1]);
     assert_eq!(indices(&mut store(&disk.after_power_loss())).await, [1]);
 }

@@ -16,7 +16,8 @@ const BLOCK_BYTES: usize = 1024;
 const NEXT_ENTRY: &str = "next_entry";
 const MOUNTS: &str = "/proc/self/mountinfo";
 
-/// Reads the menu. It is empty if it cannot select an entry for one boot.
+/// Reads the menu. Returns an empty one if `grub.cfg` does not support `next_entry`, which selects an entry for one
+/// boot.
 pub(super) fn menu() -> io::Result<Menu> {
     let menu = files::optional(fs::read(MENU)).map_err(cannot("read", MENU))?.unwrap_or_default();
     let menu = String::from_utf8_lossy(&menu);
@@ -35,7 +36,7 @@ pub(super) fn select_once(id: Option<&str>) -> io::Result<()> {
     write_entry(Path::new(ENVIRONMENT), NEXT_ENTRY, id).map_err(cannot("write", ENVIRONMENT))
 }
 
-/// Makes a menu with a saved default boot its first entry, because the saved one may be an older generation.
+/// Clears `saved_entry`, which may name an older generation. A menu that uses it then boots its first entry.
 pub(super) fn clear_saved_entry() -> io::Result<()> {
     write_entry(Path::new(ENVIRONMENT), "saved_entry", None).map_err(cannot("write", ENVIRONMENT))
 }

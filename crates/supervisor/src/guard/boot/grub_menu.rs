@@ -10,14 +10,14 @@ pub(super) struct Menu {
     first: Option<(usize, String)>,
     has_generations: bool,
     has_password: bool,
-    /// The values for a boot without a one-time entry.
+    /// The values of `set default` and `set timeout` that apply when no one-time entry is selected.
     default: Option<String>,
     timeout: Option<String>,
 }
 
 /// An open block of the file.
 struct Block {
-    /// The part of an entry's id; `None` for a function.
+    /// This block's component in the ids of the entries within it. `None` if it is neither an entry nor a submenu.
     name: Option<String>,
     /// The number of entries and submenus in it so far.
     children: usize,
@@ -25,7 +25,8 @@ struct Block {
 
 impl Menu {
     pub(super) fn parse(text: &str) -> Self {
-        let (mut menu, mut entry) = (Self::default(), Entry::default());
+        let mut menu = Self::default();
+        let mut entry = Entry::default();
         let mut blocks = vec![Block { name: None, children: 0 }];
         for line in text.lines().map(str::trim).filter(|line| !line.starts_with('#')) {
             let (command, rest) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
@@ -39,7 +40,7 @@ impl Menu {
                     entry.read_parameters(words);
                 }
                 "initrd" | "devicetree" => entry.files.extend(words.map(String::from)),
-                "}" if 1 < blocks.len() => {
+                "}" if blocks.len() > 1 => {
                     menu.add(std::mem::take(&mut entry), &blocks);
                     blocks.pop();
                 }
@@ -76,7 +77,8 @@ impl Menu {
         self.entries.push(entry);
     }
 
-    /// Why a trial would not boot once, unattended, and then fall back. `None` also for a menu that is not NixOS's.
+    /// Describes the setting that rules out an unattended trial boot with a fallback. `None` if there is no such
+    /// setting, or if the menu has no NixOS entry.
     pub(super) fn obstacle(&self) -> Option<&'static str> {
         let (index, title) = self.first.as_ref()?;
         let default = self.default.as_deref().unwrap_or("0");
@@ -100,10 +102,11 @@ impl Menu {
     }
 }
 
-/// Entries are named by title, because a user's conditional entries shift the indexes. In a submenu, GRUB cannot select a
-/// title with `>`, but the indexes there are NixOS's own.
+/// Opens the block of an entry or submenu. It is identified by title, because a user's conditional entries shift the
+/// indexes. Inside a submenu, GRUB cannot select a title that contains `>`, so the index is used for those. That is
+/// reliable, because NixOS writes all entries of its submenus.
 fn open_entry(blocks: &mut Vec<Block>, arguments: &str) {
-    let is_in_submenu = 1 < blocks.len();
+    let is_in_submenu = blocks.len() > 1;
     let Some(parent) = blocks.last_mut() else { return };
     let name = title(arguments).map(|title| match title.contains('>') && is_in_submenu {
         true => parent.children.to_string(),

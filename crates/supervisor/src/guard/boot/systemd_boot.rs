@@ -30,7 +30,7 @@ fn names_systemd_boot(info: &[u8]) -> bool {
     info.get(4..).is_some_and(|text| text.starts_with(&name))
 }
 
-/// The EFI variable that overrides the default entry which NixOS has written.
+/// Returns a message if an EFI variable overrides the default entry that NixOS has written.
 pub(super) fn obstacle() -> Option<&'static str> {
     variable("LoaderEntryDefault").exists().then_some(
         "an EFI variable pins systemd-boot's default entry; clear it with `bootctl set-default ''`",
@@ -43,7 +43,8 @@ pub(super) fn check_writable() -> io::Result<()> {
 }
 
 pub(super) fn entries(root: &Path) -> io::Result<Vec<Entry>> {
-    let (dir, mut entries) = (root.join("loader/entries"), Vec::new());
+    let dir = root.join("loader/entries");
+    let mut entries = Vec::new();
     for file in files::optional(fs::read_dir(&dir)).map_err(cannot("list", &dir))?.into_iter().flatten() {
         let file = file.map_err(cannot("list", &dir))?;
         if let Some(stem) = file.file_name().to_string_lossy().strip_suffix(".conf") {

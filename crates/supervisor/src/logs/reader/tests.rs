@@ -23,19 +23,19 @@ impl Fixture {
         Self { dir, logs }
     }
 
-    fn begin(&self, writer: Writer, revision: u64, number: u64, release: &str) -> File {
+    fn create_log(&self, writer: Writer, revision: u64, number: u64, release: &str) -> File {
         let release: ReleaseId = release.parse().unwrap();
         self.logs.create(writer, fence(revision), number, &release, None).unwrap()
     }
 
-    fn serve(&self, number: u64, text: &str) -> File {
-        let mut file = self.begin(Writer::Service, 1, number, "a");
+    fn write_service_log(&self, number: u64, text: &str) -> File {
+        let mut file = self.create_log(Writer::Service, 1, number, "a");
         file.write_all(text.as_bytes()).unwrap();
         file
     }
 
-    fn reader(&self, place: Position, follows: bool) -> Reader {
-        Reader::new(self.dir.path(), Writer::Service, Filter::default(), place, follows).unwrap()
+    fn reader(&self, position: Position, follows: bool) -> Reader {
+        Reader::new(self.dir.path(), Writer::Service, Filter::default(), position, follows).unwrap()
     }
 
     fn follow(&self) -> Reader {
@@ -49,16 +49,17 @@ impl Fixture {
 
 /// Reads to the end, and formats each gap and each line with its attempt number.
 fn read_all(reader: &mut Reader) -> Vec<String> {
-    let mut found = Vec::new();
+    let mut output = Vec::new();
     loop {
         match reader.read().unwrap() {
-            Read::Lines { of, lines } => found.extend(lines.iter().map(|line| {
-                let marks = [(line.cut, " cut"), (line.continued, " continued")];
-                let marks: String = marks.iter().filter(|(is, _)| *is).map(|(_, mark)| *mark).collect();
-                format!("{}: {}{marks}", of.number, line.text)
+            Read::Lines { attempt, lines } => output.extend(lines.iter().map(|line| {
+                let marks = [(line.truncated, " cut"), (line.continued, " continued")];
+                let marks: String =
+                    marks.iter().filter(|(is_set, _)| *is_set).map(|(_, mark)| *mark).collect();
+                format!("{}: {}{marks}", attempt.number, line.text)
             })),
-            Read::Gap(gap) => found.push(format!("gap {:?}", gap.lost_bytes)),
-            Read::AtEnd => return found,
+            Read::Gap(gap) => output.push(format!("gap {:?}", gap.lost_bytes)),
+            Read::AtEnd => return output,
         }
     }
 }
@@ -68,14 +69,14 @@ fn reader_follows_attempts_in_order() {
     let fixture = Fixture::new();
     let mut reader = fixture.follow();
     assert_eq!(read_all(&mut reader), [""; 0]);
-    let mut first = fixture.serve(1, "one\n");
+    let mut first = fixture.write_service_log(1, "one\n");
     assert_eq!(read_all(&mut reader), ["1: one"]);
     first.write_all(b"two\nthr").unwrap();
     assert_eq!(read_all(&mut reader), ["1: two"]);
     first.write_all(b"ee\nlast words").unwrap();
-    drop(fixture.begin(Writer::Migration, 2, 2, "b"));
+    drop(fixture.create_log(Writer::Migration, 2, 2, "b"));
     assert_eq!(read_all(&mut reader), ["1: three"]);
-    fixture.serve(3, "four\n");
+    fixture.write_service_log(3, "four\n");
     assert_eq!(read_all(&mut reader), ["1: last words", "3: four"]);
     assert_eq!(
         read_all(&mut fixture.reader(Position::START, false)),
@@ -87,24 +88,24 @@ fn reader_follows_attempts_in_order() {
 fn reader_resumes_from_any_position() {
     let fixture = Fixture::new();
     let long = "x".repeat(LINE_LIMIT_BYTES + 100);
-    fixture.serve(1, &format!("one\n{long}\ntwo\n"));
-    fixture.serve(4, "");
-    fixture.serve(5, "three\nfour\n");
+    fixture.write_service_log(1, &format!("one\n{long}\ntwo\n"));
+    fixture.write_service_log(4, "");
+    fixture.write_service_log(5, "three\nfour\n");
     let mut reader = fixture.follow();
     let mut next = vec![Position::START];
     loop {
         match reader.read().unwrap() {
-            Read::Lines { of, lines } => {
-                next.extend(lines.iter().map(|line| Position { attempt: of.number, offset: line.next }));
+            Read::Lines { attempt, lines } => {
+                next.extend(lines.iter().map(|line| Position { attempt: attempt.number, offset: line.next }));
             }
             Read::Gap(gap) => panic!("{gap:?}"),
             Read::AtEnd => break,
         }
     }
-    let whole = read_all(&mut fixture.follow());
-    assert_eq!(whole.len(), 5);
-    for (read, place) in next.into_iter().enumerate() {
-        assert_eq!(read_all(&mut fixture.reader(place, true)), whole[read..], "from {place:?}");
+    let all_lines = read_all(&mut fixture.follow());
+    assert_eq!(all_lines.len(), 5);
+    for (read, position) in next.into_iter().enumerate() {
+        assert_eq!(read_all(&mut fixture.reader(position, true)), all_lines[read..], "from {position:?}");
     }
 }
 
@@ -116,19 +117,19 @@ fn labels_record_release_and_rollback() {
     for (number, revision, release) in
         [(2, 7, "old"), (3, 9, "new"), (4, 9, "new"), (5, 9, "old"), (6, 9, "old"), (7, 11, "old")]
     {
-        fixture.begin(Writer::Service, revision, number, release).write_all(b"x\n").unwrap();
+        fixture.create_log(Writer::Service, revision, number, release).write_all(b"x\n").unwrap();
     }
     let mut reader = fixture.follow();
-    let mut seen = Vec::new();
-    while let Read::Lines { of, .. } = reader.read().unwrap() {
-        assert_eq!(of.writer, Writer::Service);
-        seen.push((of.number, of.fence, of.release.map(String::from), of.restored));
+    let mut attempts = Vec::new();
+    while let Read::Lines { attempt, .. } = reader.read().unwrap() {
+        assert_eq!(attempt.writer, Writer::Service);
+        attempts.push((attempt.number, attempt.fence, attempt.release.map(String::from), attempt.restored));
     }
     let row = |number, revision, release: &str, restored| {
         (number, fence(revision), Some(release.to_owned()).filter(|release| !release.is_empty()), restored)
     };
     assert_eq!(
-        seen,
+        attempts,
         [
             row(1, 1, "", false),
             row(2, 7, "old", false),
@@ -141,27 +142,27 @@ fn labels_record_release_and_rollback() {
     );
     // The `restored` flag survives the pruning of the failed attempt.
     for number in 8..30 {
-        drop(fixture.begin(Writer::Service, 11, number, "old"));
+        drop(fixture.create_log(Writer::Service, 11, number, "old"));
     }
     for number in 30..50 {
-        drop(fixture.begin(Writer::Service, 12, number, if number == 30 { "newer" } else { "old" }));
+        drop(fixture.create_log(Writer::Service, 12, number, if number == 30 { "newer" } else { "old" }));
     }
     let files = files(&fixture.dir.path().join("logs")).unwrap();
     assert!(files.iter().all(|file| file.attempt().restored), "{files:?}");
-    let left = std::fs::read_dir(fixture.dir.path().join("logs")).unwrap().count();
-    assert_eq!(left, 2 * files.len(), "labels go with their files");
+    let remaining = std::fs::read_dir(fixture.dir.path().join("logs")).unwrap().count();
+    assert_eq!(remaining, 2 * files.len(), "labels should be pruned with their logs");
 }
 
 #[test]
 fn filter_selects_release_and_attempt() {
     let fixture = Fixture::new();
     for (number, release) in [(1, "dir-aa"), (2, "dir-ab"), (3, "dir-b")] {
-        fixture.begin(Writer::Service, number, number, release).write_all(b"x\n").unwrap();
+        fixture.create_log(Writer::Service, number, number, release).write_all(b"x\n").unwrap();
     }
     let read = |release: Option<&str>, attempt| {
-        let wanted = Filter { release: release.map(str::to_owned), attempt, ..Filter::default() };
+        let filter = Filter { release: release.map(str::to_owned), attempt, ..Filter::default() };
         let mut reader =
-            Reader::new(fixture.dir.path(), Writer::Service, wanted, Position::START, false).unwrap();
+            Reader::new(fixture.dir.path(), Writer::Service, filter, Position::START, false).unwrap();
         read_all(&mut reader)
     };
     assert_eq!(read(Some("dir-a"), None), ["1: x", "2: x"]);
@@ -172,35 +173,39 @@ fn filter_selects_release_and_attempt() {
 #[test]
 fn trimmed_output_is_a_gap_of_known_size() {
     let fixture = Fixture::new();
-    let mut file = fixture.serve(1, "");
+    let mut file = fixture.write_service_log(1, "");
     let mut reader = fixture.follow();
     let lines =
         |range: std::ops::Range<u32>| -> String { range.map(|n| format!("line {n:095}\n")).collect() };
     file.write_all(lines(0..10).as_bytes()).unwrap();
     assert_eq!(read_all(&mut reader).len(), 10);
-    let place = reader.place();
+    let position = reader.position();
     file.write_all(lines(10..2000).as_bytes()).unwrap();
-    let kept = fixture.logs.trim(100_000).unwrap();
-    assert!((50_000..55_000).contains(&kept), "{kept}");
-    let mut resumed = fixture.reader(place, true);
-    let found = read_all(&mut reader);
-    assert_eq!(found, read_all(&mut resumed), "another reader sees the same");
-    assert_eq!(found[0], format!("gap Some({})", 202_000 - kept - 1010));
-    assert_eq!(found.last().unwrap(), &format!("1: line {:095}", 1999));
-    let first: u32 = found[1].trim_start_matches("1: line ").parse().unwrap();
-    assert_eq!(found.len() - 1, (2000 - first) as usize, "nothing is missing after the gap");
-    assert_eq!(u64::from(first), (202_000 - kept) / 101 + 1, "a line that is whole is shown");
+    let kept_bytes = fixture.logs.trim(100_000).unwrap();
+    assert!((50_000..55_000).contains(&kept_bytes), "{kept_bytes}");
+    let mut resumed = fixture.reader(position, true);
+    let output = read_all(&mut reader);
+    assert_eq!(output, read_all(&mut resumed), "another reader sees the same");
+    assert_eq!(output[0], format!("gap Some({})", 202_000 - kept_bytes - 1010));
+    assert_eq!(output.last().unwrap(), &format!("1: line {:095}", 1999));
+    let first: u32 = output[1].trim_start_matches("1: line ").parse().unwrap();
+    assert_eq!(output.len() - 1, (2000 - first) as usize, "nothing is missing after the gap");
+    assert_eq!(
+        u64::from(first),
+        (202_000 - kept_bytes) / 101 + 1,
+        "output should resume at the first complete line"
+    );
     // A tail reports the gap only if it reaches into the trimmed part.
     let last = fixture.tail_positions(3);
     assert_eq!(last[0].1, Position { attempt: 1, offset: 101 * 1997 });
-    let mut whole = fixture.reader(fixture.tail_positions(5000)[0].1, false);
-    assert_eq!(read_all(&mut whole)[0], format!("gap Some({})", 202_000 - kept));
+    let mut full_reader = fixture.reader(fixture.tail_positions(5000)[0].1, false);
+    assert_eq!(read_all(&mut full_reader)[0], format!("gap Some({})", 202_000 - kept_bytes));
 }
 
 #[test]
 fn slow_reader_sees_each_line_once_or_a_gap() {
     let fixture = Fixture::new();
-    let mut file = fixture.serve(1, "");
+    let mut file = fixture.write_service_log(1, "");
     let mut reader = fixture.follow();
     let mut read = 0;
     let mut lost = 0;
@@ -246,7 +251,7 @@ fn slow_reader_sees_each_line_once_or_a_gap() {
 #[test]
 fn trim_by_copy_is_a_gap_of_unknown_size() {
     let fixture = Fixture::new();
-    let mut file = fixture.serve(1, "");
+    let mut file = fixture.write_service_log(1, "");
     let mut reader = fixture.follow();
     let text: String = (0..1000).map(|n| format!("{n:099}\n")).collect();
     file.write_all(text.as_bytes()).unwrap();
@@ -255,43 +260,43 @@ fn trim_by_copy_is_a_gap_of_unknown_size() {
     let open = OpenOptions::new().read(true).write(true).open(&path).unwrap();
     trim::copy_tail(&path, &open, 950).unwrap();
     file.write_all(b"on\n").unwrap();
-    let found = read_all(&mut reader);
-    assert_eq!((found[0].as_str(), found.len()), ("gap None", 11));
-    assert_eq!(found[1], format!("1: {:099}", 991));
-    assert_eq!(found[10], "1: on");
+    let output = read_all(&mut reader);
+    assert_eq!((output[0].as_str(), output.len()), ("gap None", 11));
+    assert_eq!(output[1], format!("1: {:099}", 991));
+    assert_eq!(output[10], "1: on");
 }
 
 #[test]
 fn pruned_attempts_are_a_gap() {
     let fixture = Fixture::new();
-    fixture.serve(1, "one\ntwo\n");
-    let place = Position { attempt: 1, offset: 4 };
+    fixture.write_service_log(1, "one\ntwo\n");
+    let position = Position { attempt: 1, offset: 4 };
     let mut live = fixture.follow();
     assert_eq!(read_all(&mut live).len(), 2);
     for number in 2..20 {
-        fixture.serve(number, &format!("attempt {number}\n"));
+        fixture.write_service_log(number, &format!("attempt {number}\n"));
     }
     let rest: Vec<String> = std::iter::once("gap None".to_owned())
         .chain((12..20).map(|number| format!("{number}: attempt {number}")))
         .collect();
     assert_eq!(read_all(&mut live), rest, "live reader");
-    assert_eq!(read_all(&mut fixture.reader(place, true)), rest, "resumed reader");
+    assert_eq!(read_all(&mut fixture.reader(position, true)), rest, "resumed reader");
     assert_eq!(read_all(&mut fixture.follow()), rest[1..], "a new reader sees no gap");
 }
 
 #[test]
 fn partial_line_is_emitted_after_idle_polls() {
     let fixture = Fixture::new();
-    let mut file = fixture.serve(1, "prompt> ");
+    let mut file = fixture.write_service_log(1, "prompt> ");
     let mut reader = fixture.follow();
     for _ in 1..PARTIAL_LINE_POLLS {
         assert_eq!(read_all(&mut reader), [""; 0]);
     }
     assert_eq!(read_all(&mut reader), ["1: prompt> "]);
-    let place = reader.place();
+    let position = reader.position();
     file.write_all(b"yes\nnext\n").unwrap();
     assert_eq!(read_all(&mut reader), ["1: yes continued", "1: next"]);
-    assert_eq!(read_all(&mut fixture.reader(place, true)), ["1: yes continued", "1: next"]);
+    assert_eq!(read_all(&mut fixture.reader(position, true)), ["1: yes continued", "1: next"]);
     // A partial line is held back while it keeps growing.
     file.write_all(b"a").unwrap();
     for _ in 0..3 * PARTIAL_LINE_POLLS {
@@ -299,14 +304,14 @@ fn partial_line_is_emitted_after_idle_polls() {
         file.write_all(b"a").unwrap();
     }
     // A reader that is not following returns the partial line immediately.
-    let found = read_all(&mut fixture.reader(Position::START, false));
-    assert_eq!(found.last().unwrap(), &format!("1: {}", "a".repeat(1 + 3 * PARTIAL_LINE_POLLS as usize)));
+    let output = read_all(&mut fixture.reader(Position::START, false));
+    assert_eq!(output.last().unwrap(), &format!("1: {}", "a".repeat(1 + 3 * PARTIAL_LINE_POLLS as usize)));
 }
 
 #[test]
 fn long_lines_are_cut_and_invalid_utf8_replaced() {
     let fixture = Fixture::new();
-    let mut file = fixture.serve(1, "");
+    let mut file = fixture.write_service_log(1, "");
     let mut reader = fixture.follow();
     file.write_all(&[b'x'; 100_000]).unwrap();
     let cut = format!("1: {} cut", "x".repeat(LINE_LIMIT_BYTES));
@@ -323,14 +328,14 @@ fn long_lines_are_cut_and_invalid_utf8_replaced() {
 #[test]
 fn non_following_reader_stops_at_initial_end() {
     let fixture = Fixture::new();
-    let mut file = fixture.serve(1, "one\n");
+    let mut file = fixture.write_service_log(1, "one\n");
     let mut reader = fixture.reader(Position::START, false);
     file.write_all(b"two\n").unwrap();
-    fixture.serve(2, "three\n");
+    fixture.write_service_log(2, "three\n");
     assert_eq!(read_all(&mut reader), ["1: one"]);
-    let nothing = Fixture::new();
-    let mut reader = nothing.reader(Position::START, false);
-    nothing.serve(1, "one\n");
+    let empty = Fixture::new();
+    let mut reader = empty.reader(Position::START, false);
+    empty.write_service_log(1, "one\n");
     assert_eq!(read_all(&mut reader), [""; 0]);
 }
 
@@ -341,11 +346,11 @@ fn last_lines_spans_attempts_newest_first() {
         fixture.tail_positions(10),
         [(Writer::Service, Position::START), (Writer::Migration, Position::START)]
     );
-    fixture.serve(1, "1\n2\n3\n");
-    fixture.begin(Writer::Migration, 2, 2, "b").write_all(b"m1\nm2\n").unwrap();
-    fixture.serve(3, "4\n\n6");
+    fixture.write_service_log(1, "1\n2\n3\n");
+    fixture.create_log(Writer::Migration, 2, 2, "b").write_all(b"m1\nm2\n").unwrap();
+    fixture.write_service_log(3, "4\n\n6");
     let at = |attempt, offset| Position { attempt, offset };
-    for (lines, serve, migrate) in [
+    for (lines, service_position, migration_position) in [
         (0, at(3, 4), at(2, 6)),
         (1, at(3, 3), at(2, 6)),
         (2, at(3, 2), at(2, 6)),
@@ -355,8 +360,8 @@ fn last_lines_spans_attempts_newest_first() {
         (6, at(1, 4), at(2, 0)),
         (9, at(1, 0), at(2, 0)),
     ] {
-        let wanted = [(Writer::Service, serve), (Writer::Migration, migrate)];
-        assert_eq!(fixture.tail_positions(lines), wanted, "{lines} lines");
+        let expected = [(Writer::Service, service_position), (Writer::Migration, migration_position)];
+        assert_eq!(fixture.tail_positions(lines), expected, "{lines} lines");
     }
     let one = last_lines(
         fixture.dir.path(),

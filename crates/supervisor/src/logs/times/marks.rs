@@ -48,7 +48,7 @@ pub(super) struct Mark {
 
 impl Mark {
     /// Samples the log's length and mtime. Using the mtime keeps the mark accurate even if the caller is late.
-    pub(super) fn of(log: &File) -> io::Result<Self> {
+    pub(super) fn sample(log: &File) -> io::Result<Self> {
         let metadata = log.metadata()?;
         let now = SystemTime::now();
         let at = metadata.modified()?.checked_add(KERNEL_TICK).map_or(now, |at| at.min(now));
@@ -60,15 +60,15 @@ impl Mark {
     /// Lowers the precision to account for unobserved writes since `previous`.
     pub(super) fn unobserved_since(self, previous: Option<Self>) -> Self {
         let precision = match previous {
-            None if 0 < self.end => Precision::Unknown,
-            Some(previous) if TOLERANCE_MS < previous.at_ms.abs_diff(self.at_ms) => Precision::Estimated,
+            None if self.end > 0 => Precision::Unknown,
+            Some(previous) if previous.at_ms.abs_diff(self.at_ms) > TOLERANCE_MS => Precision::Estimated,
             _ => Precision::Exact,
         };
-        self.at_best(precision)
+        self.cap_precision(precision)
     }
 
     /// Caps the mark's precision at `precision`.
-    pub(super) fn at_best(self, precision: Precision) -> Self {
+    pub(super) fn cap_precision(self, precision: Precision) -> Self {
         Self { precision: self.precision.max(precision), ..self }
     }
 
@@ -125,7 +125,8 @@ impl MarkFile {
 
     /// The index of the last mark at or before `offset`, or 0. May return an earlier index if records are damaged.
     pub(super) fn index_before(&self, offset: u64) -> u64 {
-        let (mut low, mut high) = (0, self.count);
+        let mut low = 0;
+        let mut high = self.count;
         while low + 1 < high {
             let middle = low.midpoint(high);
             if self.get(middle).is_some_and(|mark| mark.end <= offset) {
@@ -143,7 +144,7 @@ impl MarkFile {
         let mut was_damaged = false;
         (index..self.count).step_by(PAGE_MARKS).flat_map(|index| self.page(index)).filter_map(move |mark| {
             let follows_damage = std::mem::replace(&mut was_damaged, mark.is_none());
-            mark.map(|mark| if follows_damage { mark.at_best(Precision::Estimated) } else { mark })
+            mark.map(|mark| if follows_damage { mark.cap_precision(Precision::Estimated) } else { mark })
         })
     }
 

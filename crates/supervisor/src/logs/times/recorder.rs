@@ -1,4 +1,5 @@
-//! Writes the marks of one log, and limits the size of their file. Uses constant memory; failures affect only timestamps.
+//! Writes the marks of one log (each a time and the log's length), and limits the size of their file. Uses constant
+//! memory; failures affect only timestamps.
 
 use std::{
     fs::{self, File},
@@ -37,15 +38,15 @@ impl Recorder {
     pub(crate) fn new(log: &Path) -> io::Result<Self> {
         let path = log.with_extension(EXTENSION);
         let mut recorder = Self { log: File::open(log)?, path, marks: None, end: 0, failed_at: None };
-        recorder.attempt(Self::catch_up);
+        recorder.try_write(Self::catch_up);
         Ok(recorder)
     }
 
     /// Records a mark if the log's length has changed.
     pub(crate) fn record(&mut self, log_limit_bytes: u64) {
-        self.attempt(|this| {
+        self.try_write(|this| {
             let Some(marks) = &mut this.marks else { return this.catch_up() };
-            let mark = Mark::of(&this.log)?;
+            let mark = Mark::sample(&this.log)?;
             if mark.end == this.end {
                 return Ok(());
             }
@@ -60,11 +61,11 @@ impl Recorder {
         if let Ok(metadata) = self.log.metadata()
             && metadata.len() < self.end
         {
-            self.attempt(|this| this.rewrite(this.end - metadata.len(), log_limit_bytes));
+            self.try_write(|this| this.rewrite(this.end - metadata.len(), log_limit_bytes));
         }
     }
 
-    fn attempt(&mut self, write: impl FnOnce(&mut Self) -> io::Result<()>) {
+    fn try_write(&mut self, write: impl FnOnce(&mut Self) -> io::Result<()>) {
         if self.failed_at.is_some_and(|at| at.elapsed() < RETRY_DELAY) {
             return;
         }
@@ -82,7 +83,7 @@ impl Recorder {
     fn catch_up(&mut self) -> io::Result<()> {
         let mut marks = MarkFile::new(open(&self.path, false)?)?;
         let last = marks.last();
-        let mark = Mark::of(&self.log)?.unobserved_since(last);
+        let mark = Mark::sample(&self.log)?.unobserved_since(last);
         if last.is_none_or(|last| last.end != mark.end) {
             append(&mut marks, last.map_or(0, |last| last.end), mark)?;
         }
@@ -97,7 +98,7 @@ impl Recorder {
         let draft = self.path.with_extension(DRAFT_EXTENSION);
         let write = || {
             let mut new = BufWriter::new(open(&draft, true)?);
-            for mark in thin(old, front, capacity(log_limit_bytes) / 4 * 3) {
+            for mark in downsample(old, front, capacity(log_limit_bytes) / 4 * 3) {
                 new.write_all(&Mark { end: mark.end.saturating_sub(shift), ..mark }.encode())?;
             }
             let new = MarkFile::new(new.into_inner()?)?;
@@ -136,15 +137,17 @@ fn append(marks: &mut MarkFile, last_end: u64, mark: Mark) -> io::Result<()> {
 /// Marks before `front` describe trimmed bytes, so only the first and last are kept, to timestamp the gap. If too many
 /// marks remain, time is divided into slots, and only each slot's last mark is kept. Slots are aligned powers of two,
 /// so the error does not accumulate across rewrites.
-fn thin(file: &MarkFile, front: u64, target: u64) -> impl Iterator<Item = Mark> {
+fn downsample(file: &MarkFile, front: u64, target: u64) -> impl Iterator<Item = Mark> {
     // The exponent of the shortest slot that contains both marks.
     let distance = |a: &Mark, b: &Mark| (u64::BITS - (a.at_ms ^ b.at_ms).leading_zeros()) as usize;
+    // `pairs[d]` counts the neighbouring marks at distance `d`.
     let mut pairs = [0_u64; u64::BITS as usize + 1];
     let mut previous = Mark::default();
     for mark in file.read_from(0).filter(|mark| front < mark.end) {
         pairs[distance(&previous, &mark)] += 1;
         previous = mark;
     }
+    // The exponent of the shortest slot length that leaves at most `target` marks.
     let slot = (1..pairs.len()).take_while(|longer| target < pairs[*longer..].iter().sum()).count();
 
     let mut marks = file.read_from(0).peekable();
@@ -155,7 +158,7 @@ fn thin(file: &MarkFile, front: u64, target: u64) -> impl Iterator<Item = Mark> 
         let mut merged = first;
         while let Some(next) = marks.next_if(absorbs) {
             let is_close = 1 << distance(&first, &next) <= TOLERANCE_MS;
-            merged = next.at_best(merged.precision).at_best(if is_close {
+            merged = next.cap_precision(merged.precision).cap_precision(if is_close {
                 Precision::Exact
             } else {
                 Precision::Estimated

@@ -22,7 +22,7 @@ struct Log {
 }
 
 impl Log {
-    fn unrecorded() -> Self {
+    fn without_recorder() -> Self {
         let keeper = tempfile::tempdir().unwrap();
         fs::create_dir(keeper.path().join("logs")).unwrap();
         let path = keeper.path().join("logs/serve-1.1-0000000001.log");
@@ -31,8 +31,8 @@ impl Log {
         Self { keeper, path, file, recorder: None }
     }
 
-    fn with(writes: &[(u64, &str)]) -> Self {
-        let mut log = Self::unrecorded();
+    fn with_writes(writes: &[(u64, &str)]) -> Self {
+        let mut log = Self::without_recorder();
         log.start_keeper();
         writes.iter().for_each(|(secs, text)| log.write(*secs, text));
         log
@@ -48,28 +48,29 @@ impl Log {
         self.recorder.iter_mut().for_each(|recorder| recorder.record(LIMIT_BYTES));
     }
 
-    fn times(&self) -> PathBuf {
+    fn times_path(&self) -> PathBuf {
         self.path.with_extension(EXTENSION)
     }
 
     /// Lines as "TEXT@SECONDS", with `~` for an estimate.
     fn read(&self, since_secs: u64, until_secs: u64, tail: Tail) -> Vec<String> {
         let range = TimeRange { since_ms: Some(since_secs * 1000), until_ms: Some(until_secs * 1000) };
-        let wanted = Filter { range, ..Filter::default() };
-        let (writer, place) = last_lines(self.keeper.path(), &[Writer::Service], &wanted, tail).unwrap()[0];
-        let mut reader = Reader::new(self.keeper.path(), writer, wanted, place, false).unwrap();
+        let filter = Filter { range, ..Filter::default() };
+        let (writer, position) =
+            last_lines(self.keeper.path(), &[Writer::Service], &filter, tail).unwrap()[0];
+        let mut reader = Reader::new(self.keeper.path(), writer, filter, position, false).unwrap();
         let show = |line: Line| match line.at_ms {
             Some(at_ms) => {
                 format!("{}{}{}", line.text.trim(), if line.estimated { '~' } else { '@' }, at_ms / 1000)
             }
             None => line.text,
         };
-        let mut found = Vec::new();
+        let mut output = Vec::new();
         loop {
             match reader.read().unwrap() {
-                Read::Lines { lines, .. } => found.extend(lines.into_iter().map(show)),
-                Read::Gap(_) => found.push("gap".into()),
-                Read::AtEnd => return found,
+                Read::Lines { lines, .. } => output.extend(lines.into_iter().map(show)),
+                Read::Gap(_) => output.push("gap".into()),
+                Read::AtEnd => return output,
             }
         }
     }
@@ -87,7 +88,7 @@ fn stored_format_does_not_change() {
 
 #[test]
 fn lines_are_filtered_by_time_of_first_byte() {
-    let log = Log::with(&[(10, "a\nb"), (20, "b\nc\nd"), (30, "d\n"), (40, "e\n")]);
+    let log = Log::with_writes(&[(10, "a\nb"), (20, "b\nc\nd"), (30, "d\n"), (40, "e\n")]);
     assert_eq!(log.all(), ["a@10", "bb@10", "c@20", "dd@20", "e@40"]);
     assert_eq!(log.read(20, 20, ALL), ["c@20", "dd@20"]);
     assert_eq!(log.read(21, 39, ALL), [""; 0]);
@@ -98,14 +99,14 @@ fn lines_are_filtered_by_time_of_first_byte() {
 
 #[test]
 fn lines_on_both_sides_of_a_clock_step_are_found() {
-    let log = Log::with(&[(10, "a\n"), (20, "b\n"), (9000, "c\n"), (11, "d\n"), (21, "e\n")]);
+    let log = Log::with_writes(&[(10, "a\n"), (20, "b\n"), (9000, "c\n"), (11, "d\n"), (21, "e\n")]);
     assert_eq!(log.read(15, 25, ALL), ["b@20", "e@21"]);
     assert_eq!(log.read(0, 15, Tail::Lines(2)), ["a@10", "d@11"]);
 }
 
 #[test]
 fn times_are_estimated_without_a_keeper() {
-    let mut log = Log::with(&[(10, "a\n")]);
+    let mut log = Log::with_writes(&[(10, "a\n")]);
     log.recorder = None;
     log.write(20, "b\n");
     log.write(30, "c\n");
@@ -118,7 +119,7 @@ fn times_are_estimated_without_a_keeper() {
 
 #[test]
 fn untimed_lines_are_shown_unless_too_old() {
-    let mut log = Log::unrecorded();
+    let mut log = Log::without_recorder();
     log.write(20, "a\nb\n");
     assert_eq!(log.read(5, 6, ALL), ["a", "b"]);
     assert_eq!(log.read(21, 99, ALL), [""; 0]);
@@ -130,27 +131,27 @@ fn untimed_lines_are_shown_unless_too_old() {
 
 #[test]
 fn damaged_marks_affect_only_nearby_lines() {
-    let mut log = Log::with(&[(10, "a\n"), (20, "b\n"), (30, "c\n"), (40, "d\n"), (50, "e\n")]);
-    let times = File::options().write(true).open(log.times()).unwrap();
+    let mut log = Log::with_writes(&[(10, "a\n"), (20, "b\n"), (30, "c\n"), (40, "d\n"), (50, "e\n")]);
+    let times = File::options().write(true).open(log.times_path()).unwrap();
     times.write_all_at(&[0xff], 2 * 16 + 7).unwrap();
     times.set_len(5 * 16 + 9).unwrap();
     log.start_keeper();
     log.write(60, "f\n");
     assert_eq!(log.all(), ["a@10", "b~30", "c~30", "d@40", "e~50", "f@60"]);
-    fs::write(log.times(), [0; 5000]).unwrap();
+    fs::write(log.times_path(), [0; 5000]).unwrap();
     assert_eq!(log.all(), ["a", "b", "c", "d", "e", "f"]);
 }
 
 #[test]
 fn recording_resumes_when_the_file_can_be_written_again() {
-    let mut log = Log::unrecorded();
-    fs::create_dir(log.times()).unwrap();
+    let mut log = Log::without_recorder();
+    fs::create_dir(log.times_path()).unwrap();
     log.start_keeper();
     log.write(10, "a\n");
     assert_eq!(log.all(), ["a"]);
-    fs::remove_dir(log.times()).unwrap();
+    fs::remove_dir(log.times_path()).unwrap();
     let started = Instant::now();
-    while !log.times().exists() {
+    while !log.times_path().exists() {
         assert!(started.elapsed() < Duration::from_secs(30), "the recorder did not retry");
         std::thread::sleep(Duration::from_millis(20));
         log.write(10, "");
@@ -161,7 +162,7 @@ fn recording_resumes_when_the_file_can_be_written_again() {
 
 #[test]
 fn trimming_keeps_exact_times_and_gap_range() {
-    let mut log = Log::with(&[]);
+    let mut log = Log::with_writes(&[]);
     for secs in 1..=5000 {
         log.write(secs, &format!("{secs:99}\n"));
         trim::trim(&log.path, LIMIT_BYTES).unwrap();
@@ -176,10 +177,10 @@ fn trimming_keeps_exact_times_and_gap_range() {
 
 #[test]
 fn timestamps_are_coarsened_to_fit_size_limit() {
-    let mut log = Log::with(&[]);
+    let mut log = Log::with_writes(&[]);
     for secs in 1..=5000 {
         log.write(secs, "\n");
-        assert!(fs::metadata(log.times()).unwrap().len() <= LIMIT_BYTES / 4);
+        assert!(fs::metadata(log.times_path()).unwrap().len() <= LIMIT_BYTES / 4);
     }
     let all = log.all();
     assert_eq!(all.len(), 5000);
@@ -194,7 +195,7 @@ fn timestamps_are_coarsened_to_fit_size_limit() {
 
 #[test]
 fn times_survive_log_copy_and_truncation() {
-    let mut log = Log::with(&[(10, "a\n"), (20, "b\n"), (30, "c\n"), (40, "d\n")]);
+    let mut log = Log::with_writes(&[(10, "a\n"), (20, "b\n"), (30, "c\n"), (40, "d\n")]);
     trim::copy_tail(&log.path, &log.file, 5).unwrap();
     log.recorder.as_mut().unwrap().adjust_after_trim(LIMIT_BYTES);
     log.write(50, "e\n");

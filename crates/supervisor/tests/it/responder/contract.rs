@@ -95,9 +95,10 @@ async fn relay(listener: UnixListener, responder: PathBuf, fault: Arc<Mutex<Opti
 #[tokio::test]
 async fn responder_satisfies_balancer_contract() {
     let fixture = Fixture::new().await;
-    let _checker = fixture.checker([127, 0, 0, 1], true);
+    let _checker = fixture.spawn_checker([127, 0, 0, 1], true);
     eventually("checks arrive", async || fixture.client().check(&fixture.targets()[0]).await.is_ok()).await;
-    // An unchecked port is a permanent fault only after the responder's warm-up.
+    // Wait for the responder's warm-up to end. To detect that, require port 1, which no balancer checks: an unchecked
+    // port is a permanent fault only after the warm-up.
     let strict = ResponderClient::new(Options { required: [1].into(), ..fixture.options.clone() });
     let is_warm =
         async || strict.check(&fixture.targets()[0]).await.is_err_and(|it| it.kind == FaultKind::Permanent);

@@ -26,22 +26,22 @@ pub(crate) const INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) struct Fixture {
     pub(crate) options: Options,
     services: [(SocketAddr, Arc<AtomicBool>); 2],
-    checks: Arc<AtomicUsize>,
+    rounds: Arc<AtomicUsize>,
     _tasks: JoinSet<()>,
     _dir: tempfile::TempDir,
 }
 
-pub(crate) async fn eventually(what: &str, condition: impl AsyncFn() -> bool) {
+pub(crate) async fn eventually(description: &str, condition: impl AsyncFn() -> bool) {
     let wait = async {
         while !condition().await {
             sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(Duration::from_secs(30), wait).await.unwrap_or_else(|_| panic!("timed out: {what}"));
+    timeout(Duration::from_secs(30), wait).await.unwrap_or_else(|_| panic!("timed out: {description}"));
 }
 
 /// A loopback address that is unique across tests and processes.
-fn own_address() -> IpAddr {
+fn unique_address() -> IpAddr {
     static TESTS: AtomicU8 = AtomicU8::new(0);
     let [.., middle, low] = std::process::id().to_be_bytes();
     let number = TESTS.fetch_add(1, Ordering::Relaxed);
@@ -50,7 +50,7 @@ fn own_address() -> IpAddr {
 
 impl Fixture {
     pub(crate) async fn new() -> Self {
-        let ip = own_address();
+        let ip = unique_address();
         let dir = tempfile::tempdir().unwrap();
         let mut tasks = JoinSet::new();
         let mut services = Vec::new();
@@ -74,7 +74,7 @@ impl Fixture {
             serving: BTreeSet::new(),
             probe: Some(probe),
             interval: INTERVAL,
-            // High enough that the checker does not expire if the test stalls.
+            // High enough that the responder does not consider the checker gone if the test stalls.
             fall: 8,
             rise: 2,
             from: Vec::new(),
@@ -91,7 +91,7 @@ impl Fixture {
         Self {
             options,
             services: services.try_into().unwrap(),
-            checks: Arc::default(),
+            rounds: Arc::default(),
             _tasks: tasks,
             _dir: dir,
         }
@@ -129,24 +129,24 @@ impl Fixture {
     }
 
     /// Checks both targets repeatedly from `source`, until the returned handle is dropped.
-    pub(crate) fn checker(&self, source: [u8; 4], names_targets: bool) -> JoinSet<()> {
+    pub(crate) fn spawn_checker(&self, source: [u8; 4], names_targets: bool) -> JoinSet<()> {
         let listen = self.options.settings.listen;
         let targets = self.targets();
-        let checks = self.checks.clone();
+        let rounds = self.rounds.clone();
         JoinSet::from_iter([async move {
             loop {
                 for target in &targets {
                     check(source.into(), listen, names_targets.then_some(target.address)).await;
                 }
-                checks.fetch_add(1, Ordering::Relaxed);
+                rounds.fetch_add(1, Ordering::Relaxed);
                 sleep(INTERVAL).await;
             }
         }])
     }
 
     /// The number of rounds that checkers have made.
-    pub(crate) fn checks(&self) -> usize {
-        self.checks.load(Ordering::Relaxed)
+    pub(crate) fn rounds(&self) -> usize {
+        self.rounds.load(Ordering::Relaxed)
     }
 
     pub(crate) async fn pid(&self) -> Pid {

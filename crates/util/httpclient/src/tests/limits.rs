@@ -16,7 +16,7 @@ fn timeout(awaited: &'static str, limit: Duration) -> Error {
 }
 
 /// A response whose body never ends, and has this pause after each byte.
-async fn endless(pause: Duration, limits: Limits) -> Result<Response, Error> {
+async fn endless_response(pause: Duration, limits: Limits) -> Result<Response, Error> {
     let fixture = Fixture::new();
     let handle = move |_, mut socket: Socket| async move {
         socket.write_all(HEAD).await?;
@@ -34,19 +34,20 @@ async fn connect_limit_covers_the_lookup_and_the_handshake() {
     let fixture = Fixture::new();
     let (_silent, port) = fixture.listen().await;
     for url in ["http://slow.test/".to_owned(), format!("https://files.test:{port}/")] {
-        let sent = fixture.client().send(Request::get(&url), Limits { connect: Some(SHORT), ..LIMITS }).await;
-        assert_eq!(sent.unwrap_err(), timeout("connection", SHORT));
+        let result =
+            fixture.client().send(Request::get(&url), Limits { connect: Some(SHORT), ..LIMITS }).await;
+        assert_eq!(result.unwrap_err(), timeout("connection", SHORT));
     }
 }
 
 #[tokio::test]
 async fn silent_server_exceeds_the_first_byte_limit_or_the_total() {
     let fixture = Fixture::new();
-    let hold = |_, socket: Socket| async move {
+    let never_respond = |_, socket: Socket| async move {
         let _open = socket;
         pending().await
     };
-    let url = fixture.serve_with(None, hold).await.url("http://files.test", "/");
+    let url = fixture.serve_with(None, never_respond).await.url("http://files.test", "/");
     for limits in [Limits { first_byte: Some(SHORT), ..LIMITS }, Limits { total: Some(SHORT), ..LIMITS }] {
         let error = fixture.client().send(Request::get(&url), limits).await.unwrap_err();
         assert_eq!(error.to_string(), "no answer within 0.1 s");
@@ -57,18 +58,23 @@ async fn silent_server_exceeds_the_first_byte_limit_or_the_total() {
 async fn body_is_streamed_until_it_stalls() {
     let limit = Duration::from_secs(1);
     let mut response =
-        endless(Duration::from_secs(60), Limits { stall: Some(limit), ..LIMITS }).await.unwrap();
+        endless_response(Duration::from_secs(60), Limits { stall: Some(limit), ..LIMITS }).await.unwrap();
     assert_eq!(response.chunk().await.unwrap().unwrap(), "a");
     assert_eq!(response.chunk().await.unwrap_err(), timeout("data", limit));
 }
 
 #[tokio::test]
 async fn trickling_body_hits_only_total_timeout() {
-    let each = Some(Duration::from_secs(2));
+    let step_timeout = Some(Duration::from_secs(2));
     let total = Duration::from_secs(3);
-    let limits =
-        Limits { connect: each, first_byte: each, stall: each, total: Some(total), body_bytes: None };
-    let mut response = endless(Duration::from_millis(10), limits).await.unwrap();
+    let limits = Limits {
+        connect: step_timeout,
+        first_byte: step_timeout,
+        stall: step_timeout,
+        total: Some(total),
+        body_bytes: None,
+    };
+    let mut response = endless_response(Duration::from_millis(10), limits).await.unwrap();
     assert_eq!(response.bytes().await.unwrap_err(), timeout("answer", total));
 }
 
@@ -87,7 +93,7 @@ async fn size_limit_is_exact() {
 #[tokio::test]
 async fn endless_body_is_not_read_past_the_size_limit_or_a_prefix() {
     let pause = Duration::from_millis(1);
-    let mut response = endless(pause, Limits { body_bytes: Some(20), ..LIMITS }).await.unwrap();
+    let mut response = endless_response(pause, Limits { body_bytes: Some(20), ..LIMITS }).await.unwrap();
     assert_eq!(response.bytes().await, Err(Error::TooLarge(20)));
-    assert_eq!(endless(pause, LIMITS).await.unwrap().prefix(3).await.unwrap(), b"aaa");
+    assert_eq!(endless_response(pause, LIMITS).await.unwrap().prefix(3).await.unwrap(), b"aaa");
 }

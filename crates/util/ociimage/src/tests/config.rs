@@ -28,14 +28,14 @@ fn config_encoding_is_stable() {
 
 #[test]
 fn command_replaces_cmd_or_else_the_entry_point() {
-    for (entrypoint, cmd, own, with_command) in [
+    for (entrypoint, cmd, default_argv, with_command) in [
         ("", "serve", "serve", "migrate"),
         ("wrap", "serve", "wrap serve", "wrap migrate"),
         ("app", "", "app", "migrate"),
         ("sh -c app", "unused", "sh -c app unused", "migrate"),
     ] {
         let config = Config { entrypoint: args(entrypoint), cmd: args(cmd), ..Config::default() };
-        assert_eq!(config.argv(None, None), args(own));
+        assert_eq!(config.argv(None, None), args(default_argv));
         assert_eq!(config.argv(None, Some(&args("migrate"))), args(with_command));
         assert_eq!(config.argv(Some(&args("env")), Some(&args("migrate"))), args("env migrate"));
     }
@@ -73,8 +73,8 @@ fn user_is_resolved_from_image_passwd_and_group() {
     fs::write(dir.path().join("etc/passwd"), "root:x:0:0::/root:/bin/sh\napp:x:1000:100::/app:/bin/sh\n")
         .unwrap();
     fs::write(dir.path().join("etc/group"), "staff:x:50:ann,app\nother:x:51:apple\n").unwrap();
-    let find = |named| User::find(named, &Directory(dir.path())).map_err(|error| error.to_string());
-    for (named, uid, gid, groups) in [
+    let find = |user_spec| User::find(user_spec, &Directory(dir.path())).map_err(|error| error.to_string());
+    for (user_spec, uid, gid, groups) in [
         ("", 0, 0, vec![]),
         ("app", 1000, 100, vec![50]),
         ("1000", 1000, 100, vec![50]),
@@ -82,7 +82,7 @@ fn user_is_resolved_from_image_passwd_and_group() {
         ("app:other", 1000, 51, vec![]),
         ("7:8", 7, 8, vec![]),
     ] {
-        assert_eq!(find(named), Ok(User { uid, gid, groups }), "{named}");
+        assert_eq!(find(user_spec), Ok(User { uid, gid, groups }), "{user_spec}");
     }
     assert!(find("nobody").unwrap_err().contains("not in the image's /etc/passwd"));
     assert!(find("65536").unwrap_err().contains("above 65535"));

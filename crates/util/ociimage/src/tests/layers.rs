@@ -6,7 +6,7 @@ use std::{
 use ports::fuzz::Fuzzer;
 
 use crate::{
-    Files as _, Found, Kind, Tree,
+    EntryKind, Files as _, Kind, Tree,
     fake::{EntryType, Layer},
 };
 
@@ -87,25 +87,29 @@ fn invalid_layer_is_refused() {
         (files(&"a/".repeat(300)), "levels deep"),
         (files(&"a".repeat(2 << 20)), "too much metadata"),
     ] {
-        let found = merge([layer]).unwrap_err();
-        assert!(found.contains(problem), "{found:.200} does not contain {problem}");
+        let error = merge([layer]).unwrap_err();
+        assert!(error.contains(problem), "{error:.200} does not contain {problem}");
     }
-    let cut = Layer::default().file("a", 0, [0; 2000]).finish()[..1000].to_vec();
-    assert!(Tree::default().add_layer(Cursor::new(cut)).unwrap_err().contains("is truncated"));
+    let truncated = Layer::default().file("a", 0, [0; 2000]).finish()[..1000].to_vec();
+    assert!(Tree::default().add_layer(Cursor::new(truncated)).unwrap_err().contains("is truncated"));
 }
 
 #[test]
 fn image_has_a_bounded_number_of_entries() {
-    let deep = |layer: Layer, number| layer.file(&format!("{number}/{}f", "d/".repeat(250)), 0, "");
-    let problem = merge([(0..2000).fold(Layer::default(), deep)]).unwrap_err();
+    let add_deep_file = |layer: Layer, number| layer.file(&format!("{number}/{}f", "d/".repeat(250)), 0, "");
+    let problem = merge([(0..2000).fold(Layer::default(), add_deep_file)]).unwrap_err();
     assert!(problem.contains("more than 500000 files and directories"), "{problem:.200}");
 }
 
-/// The guarantee on which unpacking relies.
+/// Asserts that every path is normalized and its parent is a directory. Unpacking relies on both.
 fn assert_safe(tree: &Tree) {
     for (path, _) in tree.entries() {
         assert!(path.components().all(|part| matches!(part, Component::Normal(_))), "{path:?}");
-        assert_eq!(tree.entry(path.parent().unwrap_or(Path::new("/"))), Some(Found::Directory), "{path:?}");
+        assert_eq!(
+            tree.entry(path.parent().unwrap_or(Path::new("/"))),
+            Some(EntryKind::Directory),
+            "{path:?}"
+        );
     }
 }
 

@@ -42,7 +42,7 @@ fn nested_index_yields_the_platform_and_never_an_attestation() {
         "{problem}"
     );
 
-    // Docker saves only the platforms that it has.
+    // `docker save` omits the manifests of platforms that were not pulled, although the index still lists them.
     fs::remove_file(path_of(layout, &manifests[2])).unwrap();
     assert_eq!(open(layout, None, "linux/amd64").unwrap().config.architecture, "arm64");
 }

@@ -67,7 +67,7 @@ fn hourly_schedule_follows_real_time() {
     }
 }
 
-/// `status` shows `next`, but the leader starts `latest`.
+/// `status` announces the due time `next`, while the leader starts a job when `latest` changes, so the two must agree.
 #[test]
 fn latest_agrees_with_next_across_clock_changes() {
     for (zone, start) in [
@@ -88,17 +88,17 @@ fn latest_agrees_with_next_across_clock_changes() {
             "@daily",
             "30 23 * * 6",
         ] {
-            let mut before = times(cron, zone, at(start));
+            let mut previous = times(cron, zone, at(start));
             for minute in 1..360 {
                 let now = WallTime(at(start).0 + minute * MINUTE_MS);
-                let found = times(cron, zone, now);
-                if before.next == Some(now) {
-                    assert_eq!(found.latest, Some(now), "{cron} in {zone}, {minute} min after {start}");
+                let current = times(cron, zone, now);
+                if previous.next == Some(now) {
+                    assert_eq!(current.latest, Some(now), "{cron} in {zone}, {minute} min after {start}");
                 } else {
-                    assert_eq!(found, before, "{cron} in {zone}, {minute} min after {start}");
+                    assert_eq!(current, previous, "{cron} in {zone}, {minute} min after {start}");
                 }
-                assert!(found.next > Some(now));
-                before = found;
+                assert!(current.next > Some(now));
+                previous = current;
             }
         }
     }

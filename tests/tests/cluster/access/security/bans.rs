@@ -6,12 +6,12 @@ use anyhow::{Context, Result, ensure};
 use demo::releases::Recipe;
 use serde_json::Value;
 use tests::{
-    TestFleet, WAIT_TIMEOUT, expect_exit, poll_until, run_cli, run_cli_with, run_ok, show,
+    TestFleet, WAIT_TIMEOUT, cluster_show, expect_exit, poll_until, run_cli, run_cli_with, run_ok,
     wait_for_new_cluster, web,
 };
 use tokio::io::AsyncReadExt as _;
 
-use super::{audit_lines, person, started};
+use super::{audit_lines, person, start_fleet};
 
 type Environment = [(String, String)];
 
@@ -20,10 +20,12 @@ async fn wait_for_exit(
     caller: &Environment,
     at: usize,
     arguments: &str,
-    end: (i32, &str),
+    expected: (i32, &str),
 ) -> Result<()> {
-    let what = format!("`{arguments}` at {at} ends with {end:?}");
-    poll_until(&what, async || expect_exit(fixture, caller, at, arguments, end).await.ok()).await.map(drop)
+    let description = format!("`{arguments}` at {at} ends with {expected:?}");
+    poll_until(&description, async || expect_exit(fixture, caller, at, arguments, expected).await.ok())
+        .await
+        .map(drop)
 }
 
 async fn key_of(fixture: &TestFleet, caller: &Environment) -> Result<String> {
@@ -35,53 +37,59 @@ async fn key_of(fixture: &TestFleet, caller: &Environment) -> Result<String> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn ban_ends_streams_and_root_on_voter_lifts_it() -> Result<()> {
-    let fixture = started(TestFleet::headless(6, "[people.ann]\nrole = 'admin'\n")?).await?;
+    let fixture = start_fleet(TestFleet::headless(6, "[people.ann]\nrole = 'admin'\n")?).await?;
     let (voters, followers) = crate::recovery::from_backup::wait_for_five_voters(&fixture, 0).await?;
     let voter = voters[0];
     let follower = followers[0];
-    let lost = person(&fixture, "ann", "lost")?;
-    let new = person(&fixture, "ann", "new")?;
+    let lost_laptop = person(&fixture, "ann", "lost")?;
+    let new_laptop = person(&fixture, "ann", "new")?;
     let guest = person(&fixture, "guest", "guest")?;
-    let key = key_of(&fixture, &lost).await?;
+    let key = key_of(&fixture, &lost_laptop).await?;
 
     let mut events = tokio::process::Command::from(fixture.fleet.cli());
     events
         .args(["events", "--follow"])
-        .envs(lost.clone())
+        .envs(lost_laptop.clone())
         .env("DEPLOYINATOR_AGENTS", fixture.fleet.agents[voter].address.to_string());
     let mut events = events.stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true).spawn()?;
     events.stdout.as_mut().context("missing stdout")?.read_u8().await?;
 
     expect_exit(&fixture, &guest, voter, "ban add --person ann", (5, "this needs admin")).await?;
-    expect_exit(&fixture, &new, follower, &format!("ban add --key {key} --reason laptop"), (0, "is banned"))
-        .await?;
-    let ended = tokio::time::timeout(WAIT_TIMEOUT, events.wait_with_output()).await??;
-    ensure!(String::from_utf8_lossy(&ended.stderr).contains("is banned"), "{ended:?}");
+    expect_exit(
+        &fixture,
+        &new_laptop,
+        follower,
+        &format!("ban add --key {key} --reason laptop"),
+        (0, "is banned"),
+    )
+    .await?;
+    let exit = tokio::time::timeout(WAIT_TIMEOUT, events.wait_with_output()).await??;
+    ensure!(String::from_utf8_lossy(&exit.stderr).contains("is banned"), "{exit:?}");
     // The follower may not know of the ban yet, but the leader does. A ban that arrives mid-call closes the connection.
-    let (code, output) = run_cli_with(&fixture, &lost, &[follower], "cluster require-tls").await?;
+    let (code, output) = run_cli_with(&fixture, &lost_laptop, &[follower], "cluster require-tls").await?;
     ensure!(code == 5 && output.contains("is banned") || code == 69, "{code}: {output}");
-    wait_for_exit(&fixture, &lost, follower, "status", (5, "is banned")).await?;
-    expect_exit(&fixture, &new, follower, "ban list", (0, "laptop")).await?;
-    ensure!(audit_lines(&fixture, follower, "AddBan")?[0]["key"] == key_of(&fixture, &new).await?);
+    wait_for_exit(&fixture, &lost_laptop, follower, "status", (5, "is banned")).await?;
+    expect_exit(&fixture, &new_laptop, follower, "ban list", (0, "laptop")).await?;
+    ensure!(audit_lines(&fixture, follower, "AddBan")?[0]["key"] == key_of(&fixture, &new_laptop).await?);
 
     run_ok(&fixture, &[voter], "ban add --person ann").await?;
-    wait_for_exit(&fixture, &new, voter, "status", (5, "person ann is banned")).await?;
-    let as_root = async |at: usize, arguments: &str, end| {
+    wait_for_exit(&fixture, &new_laptop, voter, "status", (5, "person ann is banned")).await?;
+    let as_root = async |at: usize, arguments: &str, expected| {
         let arguments =
             format!("{arguments} --agent {}/agent.sock", fixture.fleet.agents[at].state.display());
-        expect_exit(&fixture, &[("DEPLOYINATOR_TLS".into(), String::new())], at, &arguments, end).await
+        expect_exit(&fixture, &[("DEPLOYINATOR_TLS".into(), String::new())], at, &arguments, expected).await
     };
     as_root(follower, "ban lift --person ann", (5, "only on a voter")).await?;
     as_root(voter, "ban add --person guest", (5, "this needs admin")).await?;
     as_root(voter, "ban lift --person anne", (5, "no such ban")).await?;
-    let leader = show(&fixture, voter).await?.leader;
+    let leader = cluster_show(&fixture, voter).await?.leader;
     let other = *voters
         .iter()
         .find(|it| Some(&fixture.fleet.agents[**it].host) != leader.as_ref())
         .context("missing voter")?;
     as_root(other, "ban lift --person ann", (0, "lifted")).await?;
-    wait_for_exit(&fixture, &new, voter, "status", (0, "")).await?;
-    expect_exit(&fixture, &lost, voter, "status", (5, "is banned")).await.map(drop)
+    wait_for_exit(&fixture, &new_laptop, voter, "status", (0, "")).await?;
+    expect_exit(&fixture, &lost_laptop, voter, "status", (5, "is banned")).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -103,7 +111,7 @@ async fn bans_cut_off_leader_but_preserve_majority() -> Result<()> {
     for subject in [format!("--host {name}"), format!("--key {key}")] {
         expect_exit(&fixture, &[], second, &format!("ban add {subject}"), (5, "only 1 of 3 voters")).await?;
     }
-    fixture.answers().await.context("its service should keep running")?;
+    fixture.served_releases().await.context("the banned host's service should keep running")?;
     run_ok(&fixture, &[second], &format!("ban lift --host {banned}")).await?;
     let is_back = |status: &api::v1::StatusResponse| {
         !status.stale && web(status).is_some_and(|web| web.hosts.iter().all(|host| host.silent_ms.is_none()))
@@ -114,10 +122,10 @@ async fn bans_cut_off_leader_but_preserve_majority() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn ban_survives_recovery_from_older_backup() -> Result<()> {
-    let mut fixture = started(TestFleet::headless(1, "")?).await?;
+    let mut fixture = start_fleet(TestFleet::headless(1, "")?).await?;
     fixture.serve(&Recipe::good("release-1")).await?;
     let file = fixture.dir().join("backup").display().to_string();
-    let old = show(&fixture, 0).await?.cluster;
+    let old = cluster_show(&fixture, 0).await?.cluster;
     run_ok(&fixture, &[0], "ban add --person ann").await?;
     run_ok(&fixture, &[0], &format!("cluster backup --to {file}")).await?;
     run_ok(&fixture, &[0], "ban add --person bob").await?;
@@ -129,8 +137,8 @@ async fn ban_survives_recovery_from_older_backup() -> Result<()> {
     std::fs::remove_dir_all(state.join("raft"))?;
     ["identity.json", "forming.json"].iter().try_for_each(|file| std::fs::remove_file(state.join(file)))?;
     fixture.fleet.start(0)?;
-    fixture.fleet.formed().await?;
-    let empty = show(&fixture, 0).await?.cluster;
+    fixture.fleet.wait_until_formed().await?;
+    let empty = cluster_show(&fixture, 0).await?.cluster;
     ensure!(empty != old);
     wait_for_exit(&fixture, &bob, 0, "status", (0, "")).await?;
     run_ok(&fixture, &[0], &format!("cluster recover --from {file} --lost h1 --reason fire --yes")).await?;
@@ -143,13 +151,13 @@ async fn ban_survives_recovery_from_older_backup() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn ban_is_refused_without_tls() -> Result<()> {
-    let fixture = started(TestFleet::plaintext(1).await?).await?;
+    let fixture = start_fleet(TestFleet::plaintext(1).await?).await?;
     expect_exit(&fixture, &[], 0, "ban add --person ann", (5, "would have no effect")).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn banning_yourself_prints_a_warning() -> Result<()> {
-    let fixture = started(TestFleet::headless(1, "[people.ann]\nrole = 'admin'\n")?).await?;
+    let fixture = start_fleet(TestFleet::headless(1, "[people.ann]\nrole = 'admin'\n")?).await?;
     let ann = person(&fixture, "ann", "laptop")?;
     let output = expect_exit(&fixture, &ann, 0, "ban add --person bob", (0, "is banned")).await?;
     ensure!(!output.contains("this bans you"), "{output}");

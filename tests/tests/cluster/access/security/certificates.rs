@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use demo::trust;
 use tests::{AgentCommand, TestFleet, expect_exit, poll_until, run_ok};
 
-use super::started;
+use super::start_fleet;
 use crate::observability::notifications::receiver::Receiver;
 
 fn tls_environment(folder: &Path) -> [(String, String); 1] {
@@ -81,8 +81,8 @@ async fn expiry_warns_and_ca_replacement_keeps_access() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn status_reports_expired_host_and_expiring_ca() -> Result<()> {
-    let receiver = Receiver::up(|_, _| Some(200))?;
-    let fixture = TestFleet::headless(3, &receiver.webhook("team"))?;
+    let receiver = Receiver::spawn(|_, _| Some(200))?;
+    let fixture = TestFleet::headless(3, &receiver.webhook_config("team"))?;
     let now = std::time::SystemTime::now();
     let day = std::time::Duration::from_secs(24 * 60 * 60);
     let key = rcgen::KeyPair::generate()?;
@@ -93,20 +93,20 @@ async fn status_reports_expired_host_and_expiring_ca() -> Result<()> {
     for folder in ["h1.tls", "h2.tls", "h3.tls"] {
         fs::write(fixture.dir().join(folder).join("ca.crt"), &bundle)?;
     }
-    let mut fixture = started(fixture).await?;
+    let mut fixture = start_fleet(fixture).await?;
     tests::wait_for_output(&fixture, "status", "h1, h2, h3: its CA expires on").await?;
     ensure!(receiver.wait_for_message("CA expires on").await?.text.contains("deployinator ca replace"));
 
     fixture.fleet.stop(2).await?;
-    let own = rcgen::KeyPair::generate()?;
+    let host_key = rcgen::KeyPair::generate()?;
     let mut expired = rcgen::CertificateParams::default();
     expired.subject_alt_names = vec![rcgen::SanType::URI("spiffe://demo/host/h3".try_into()?)];
     expired.not_after = (now - day).into();
     fs::write(
         fixture.dir().join("h3.tls/tls.crt"),
-        expired.signed_by(&own, &rcgen::Issuer::new(params, key))?.pem(),
+        expired.signed_by(&host_key, &rcgen::Issuer::new(params, key))?.pem(),
     )?;
-    fs::write(fixture.dir().join("h3.tls/tls.key"), own.serialize_pem())?;
+    fs::write(fixture.dir().join("h3.tls/tls.key"), host_key.serialize_pem())?;
     fixture.fleet.start(2)?;
     tests::wait_for_output(&fixture, "status", "h3: its certificate expired on").await?;
     // In the first call the agent's certificate has expired, and in the second the caller's.

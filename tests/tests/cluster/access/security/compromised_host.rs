@@ -10,10 +10,10 @@ use api::{
 };
 use demo::{releases::Recipe, trust};
 use serde_json::{Value, json};
-use tests::{TestFleet, poll_until, run_ok, show, wait_for_new_cluster};
+use tests::{TestFleet, cluster_show, poll_until, run_ok, wait_for_new_cluster};
 use tls::Credentials;
 
-use crate::recovery::from_backup::{names, wait_for_five_voters};
+use crate::recovery::from_backup::{host_names, wait_for_five_voters};
 
 /// An encoded `RestartRequest` for `web`. Appending a source makes it a `PushRequest`.
 const RESTART: &[u8] = b"\n\x03web";
@@ -24,7 +24,7 @@ fn signed(caller: &Credentials, call: Call, request: &[u8], at: SystemTime) -> O
         .map(|signed| v1::Warrant { certificates: caller.chain(), ..signed })
 }
 
-fn ask(request: &Value) -> Value {
+fn operator_mutation(request: &Value) -> Value {
     let by = json!({ "name": "", "reason": "x", "caller": { "known_by": "agent", "name": "h9" } });
     json!({ "ask": { "service": "web", "by": by, "request": request } })
 }
@@ -34,8 +34,8 @@ fn ask(request: &Value) -> Value {
 async fn follower_cannot_forge_calls_raft_or_recovery() -> Result<()> {
     let (mut fixture, _) = TestFleet::serving(3).await?;
     let leader = fixture.leader().await?;
-    let at = fixture.fleet.agents[leader].address;
-    let cluster = show(&fixture, leader).await?.cluster;
+    let address = fixture.fleet.agents[leader].address;
+    let cluster = cluster_show(&fixture, leader).await?.cluster;
     trust::host("h9", &fixture.dir().join("h9"))?;
     let compromised = Credentials::open(&fixture.dir().join("h9"))?;
     let admin = Credentials::open(&fixture.dir().join(trust::PERSON))?;
@@ -46,7 +46,7 @@ async fn follower_cannot_forge_calls_raft_or_recovery() -> Result<()> {
         &fixture.dir().join("staging"),
     )?;
     let other_fleet = Credentials::open(&fixture.dir().join("staging"))?;
-    let channel = trust::connect_as(compromised.clone(), at).await?;
+    let channel = trust::connect_as(compromised.clone(), address).await?;
 
     let now = SystemTime::now();
     let skew = Duration::from_secs(20 * 60);
@@ -58,7 +58,7 @@ async fn follower_cannot_forge_calls_raft_or_recovery() -> Result<()> {
     let source = fixture.release(&Recipe::good("release-2"))?;
     let preview =
         v1::PreviewPushRequest { service: "web".into(), source: source.clone(), ..Default::default() };
-    let id = tests::client(at)
+    let id = tests::client(address)
         .await?
         .preview_push(preview)
         .await?
@@ -85,7 +85,7 @@ async fn follower_cannot_forge_calls_raft_or_recovery() -> Result<()> {
         (unmigrated, signed(&admin, Call::Push, &push, now), "accepted"),
     ];
     for (sequence, (request, warrant, expected)) in (1..).zip(table) {
-        let command = json!({ "proposer": "h9/run", "sequence": sequence, "at": 0, "act": ask(&request) });
+        let command = json!({ "proposer": "h9/run", "sequence": sequence, "at": 0, "act": operator_mutation(&request) });
         let proposal = v1::ProposeRequest {
             version: 1,
             cluster: cluster.clone(),
@@ -108,16 +108,18 @@ async fn follower_cannot_forge_calls_raft_or_recovery() -> Result<()> {
     for (caller, is_refused) in [(compromised, true), (fixture.fleet.credentials_of(voter)?, false)] {
         let message = v1::PeerRequest {
             cluster: cluster.clone(),
-            from: format!("{}.1", caller.name().own),
+            from: format!("{}.1", caller.name().id),
             ..Default::default()
         };
-        let answer =
-            format!("{:?}", PeerClient::new(trust::connect_as(caller, at).await?).exchange(message).await);
+        let answer = format!(
+            "{:?}",
+            PeerClient::new(trust::connect_as(caller, address).await?).exchange(message).await
+        );
         assert_eq!(answer.contains("not a member of the cluster"), is_refused, "{answer}");
     }
 
     // A client that cannot sign is redirected to the leader, which needs no signature.
-    for (number, expected) in [(voter, at.to_string()), (leader, "Ok(".into())] {
+    for (number, expected) in [(voter, address.to_string()), (leader, "Ok(".into())] {
         let mut client = DeployinatorClient::new(
             trust::connect_as(admin.clone(), fixture.fleet.agents[number].address).await?,
         );
@@ -128,15 +130,17 @@ async fn follower_cannot_forge_calls_raft_or_recovery() -> Result<()> {
     let succession = json!({ "cluster": "r1-made-up", "predecessors": [cluster] }).to_string().into();
     let announcement =
         v1::SucceedRequest { version: 1, name: "demo".into(), succession, members: Vec::new() };
-    let follows = async || {
+    let accepts_recovery = async || {
         anyhow::Ok(AgentClient::new(channel.clone()).succeed(announcement.clone()).await?.get_ref().follows)
     };
-    assert!(!follows().await?, "the majority answers");
+    assert!(!accepts_recovery().await?, "a recovery should be refused while a majority is reachable");
     for number in (0..3).filter(|number| *number != leader) {
         fixture.fleet.kill(number)?;
     }
-    poll_until("the recovery is accepted without a majority", async || follows().await.ok()?.then_some(()))
-        .await
+    poll_until("the recovery is accepted without a majority", async || {
+        accepts_recovery().await.ok()?.then_some(())
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -146,11 +150,11 @@ async fn false_leader_is_refused_but_real_recovery_spreads() -> Result<()> {
     let (voters, followers) = wait_for_five_voters(&fixture, 0).await?;
     let one = followers[0];
     let other = followers[1];
-    let old = &show(&fixture, 0).await?.cluster;
+    let old = &cluster_show(&fixture, 0).await?.cluster;
     let compromised = fixture.fleet.credentials_of(one)?;
     let message = v1::PeerRequest {
         cluster: old.clone(),
-        from: format!("{}.1", compromised.name().own),
+        from: format!("{}.1", compromised.name().id),
         ..Default::default()
     };
     let mut victim =
@@ -171,13 +175,13 @@ async fn false_leader_is_refused_but_real_recovery_spreads() -> Result<()> {
     }
     let recover = format!(
         "cluster recover --from {file} --lost {} --reason fire --yes",
-        names(&fixture, voters.clone())
+        host_names(&fixture, voters.clone())
     );
     run_ok(&fixture, &[one], &recover).await?;
     let new = wait_for_new_cluster(&fixture, one, old).await?;
     fixture.fleet.start(other)?;
     wait_for_new_cluster(&fixture, other, old).await?;
-    // No member of the old group knows of the recovery.
+    // Restart the voters of the old cluster. None of them knows of the recovery yet.
     voters.iter().try_for_each(|number| fixture.fleet.start(*number))?;
     for number in voters {
         assert_eq!(wait_for_new_cluster(&fixture, number, old).await?, new);

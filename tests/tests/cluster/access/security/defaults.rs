@@ -5,16 +5,17 @@ use std::{fs, os::unix::fs::PermissionsExt as _, process::Command};
 use anyhow::{Result, ensure};
 use oidc::fake::Issuer;
 use rustix::process::Signal;
-use tests::{AgentCommand, TestFleet, expect_exit, poll_until, skipped};
+use tests::{AgentCommand, TestFleet, expect_exit, poll_until, report_skip};
 
-use super::{person, script_release, started};
+use super::{person, script_release, start_fleet};
 
+/// The uid of the account `nobody`.
 const NOBODY: u32 = 65534;
 
 fn is_root() -> bool {
     let is_root = rustix::process::geteuid().is_root();
     if !is_root {
-        skipped("it needs root");
+        report_skip("it needs root");
     }
     is_root
 }
@@ -25,10 +26,10 @@ async fn other_local_accounts_are_refused_after_a_reload() -> Result<()> {
     if !is_root() {
         return Ok(());
     }
-    let fixture = started(TestFleet::plaintext(2).await?).await?;
+    let fixture = start_fleet(TestFleet::plaintext(2).await?).await?;
     let daemon = AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[0].config);
-    let open = tempfile::Builder::new().permissions(fs::Permissions::from_mode(0o755)).tempdir()?;
-    let cli = open.path().join("deployinator");
+    let public_dir = tempfile::Builder::new().permissions(fs::Permissions::from_mode(0o755)).tempdir()?;
+    let cli = public_dir.path().join("deployinator");
     // Copy in a child process: otherwise a fork in another test could hold the file open for writing.
     ensure!(Command::new("cp").arg(fixture.fleet.cli().get_program()).arg(&cli).status()?.success());
     let as_nobody = async || {
@@ -57,16 +58,17 @@ async fn unlisted_callers_and_expired_keys_are_refused() -> Result<()> {
         issuer.url()
     );
     let fixture =
-        started(TestFleet::headless(1, &format!("[access]\nunlisted = 'none'\n[people.ci]\n{ci}\n"))?)
+        start_fleet(TestFleet::headless(1, &format!("[access]\nunlisted = 'none'\n[people.ci]\n{ci}\n"))?)
             .await?;
     expect_exit(&fixture, &person(&fixture, "guest", "guest")?, 0, "logs web", (5, "is not in `people`"))
         .await?;
 
     let claims = [("repository_id", "7")];
-    let job = |source: &str, mut more: Vec<(String, String)>| {
-        more.push(("DEPLOYINATOR_TLS".into(), format!("ca:demo:{}/h1.tls/ca.crt", fixture.dir().display())));
-        more.push(("DEPLOYINATOR_OIDC".into(), source.into()));
-        more
+    let job = |source: &str, mut environment: Vec<(String, String)>| {
+        environment
+            .push(("DEPLOYINATOR_TLS".into(), format!("ca:demo:{}/h1.tls/ca.crt", fixture.dir().display())));
+        environment.push(("DEPLOYINATOR_OIDC".into(), source.into()));
+        environment
     };
     let github = job("github", issuer.github_environment(&claims));
     let gitlab = job("env:TOKEN", vec![("TOKEN".into(), issuer.token("deployinator:demo", &claims))]);
@@ -82,7 +84,7 @@ async fn unlisted_callers_and_expired_keys_are_refused() -> Result<()> {
 }
 
 /// Runs the agent in a network namespace of its own, with a web server at the address of the metadata service.
-const ISOLATED: &str = r#"ip link set lo up && ip address add 169.254.169.254/32 dev lo &&
+const FAKE_METADATA_SCRIPT: &str = r#"ip link set lo up && ip address add 169.254.169.254/32 dev lo &&
     { setpriv --pdeathsig KILL python3 -m http.server 80 --bind 169.254.169.254 --directory /proc/self/fdinfo & exec "$@"; }"#;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -93,7 +95,7 @@ async fn metadata_false_blocks_the_metadata_service() -> Result<()> {
     }
     if !Command::new("unshare").args(["--net", "nft", "list", "tables"]).status().is_ok_and(|it| it.success())
     {
-        skipped("this machine has no nftables");
+        report_skip("this machine has no nftables");
         return Ok(());
     }
     let mut fixture = TestFleet::headless(1, "")?;
@@ -110,7 +112,7 @@ async fn metadata_false_blocks_the_metadata_service() -> Result<()> {
     daemon
         .replace("probe = { kind = \"http\", path = \"/healthz\" }", "user = 'nobody'\nmetadata = false")?;
     fixture.fleet.agents[0].wrapper =
-        ["unshare", "--net", "sh", "-c", ISOLATED, "sh"].map(String::from).into();
+        ["unshare", "--net", "sh", "-c", FAKE_METADATA_SCRIPT, "sh"].map(String::from).into();
     fixture.fleet.start(0)?;
     let socket = fixture.fleet.agents[0].state.join("agent.sock");
     let wait_for_text = async |arguments: &str, expected: &str| {
@@ -142,7 +144,7 @@ async fn metadata_false_blocks_the_metadata_service() -> Result<()> {
     wait_for_text(&format!("push {release} --wait --policy {}/policy.toml", fixture.dir().display()), "")
         .await?;
     wait_for_text("logs", "curl: 7").await?;
-    ensure!(curl_as_root()?.success(), "the agent is not blocked");
+    ensure!(curl_as_root()?.success(), "the agent should not be blocked");
     daemon.replace("metadata = false", "")?;
     wait_for_text("restart --wait", "").await?;
     wait_for_text("logs", "curl: 0").await.map(drop)

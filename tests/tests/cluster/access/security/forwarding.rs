@@ -66,7 +66,8 @@ async fn forwarded_calls_need_a_matching_signature() -> Result<()> {
     let mut fixture = TestFleet::formed(3).await?;
     let leader = fixture.leader().await?;
     let forwarder = fixture.other_than(&[leader])?;
-    let [at_leader, at_forwarder] = [leader, forwarder].map(|number| fixture.fleet.agents[number].address);
+    let [leader_address, forwarder_address] =
+        [leader, forwarder].map(|number| fixture.fleet.agents[number].address);
     let source = fixture.release(&Recipe::good("release-1"))?;
     run_ok(&fixture, &[forwarder], &format!("push {source} --dry-run")).await?;
     let backup = format!("cluster backup --to {}/backup", fixture.dir().display());
@@ -86,33 +87,36 @@ async fn forwarded_calls_need_a_matching_signature() -> Result<()> {
     assert_eq!(audit_lines(&fixture, forwarder, "PreviewPush")?[0]["source"], source);
 
     let admin = Credentials::open(&fixture.dir().join(trust::PERSON))?;
-    let unsigned = async |at| {
-        let mut client = DeployinatorClient::new(trust::connect_as(admin.clone(), at).await?);
+    let unsigned = async |address| {
+        let mut client = DeployinatorClient::new(trust::connect_as(admin.clone(), address).await?);
         anyhow::Ok(client.cluster_backup(v1::ClusterBackupRequest {}).await.err())
     };
-    ensure!(unsigned(at_leader).await?.is_none());
-    let refusal = unsigned(at_forwarder).await?.context("expected a refusal")?;
+    ensure!(unsigned(leader_address).await?.is_none());
+    let refusal = unsigned(forwarder_address).await?.context("expected a refusal")?;
     assert_eq!(
         refusal.metadata().get("deployinator-ask").context("missing agent")?.to_str()?,
-        at_leader.to_string()
+        leader_address.to_string()
     );
 
-    let mut client = DeployinatorClient::new(trust::connect_as(admin.clone(), at_forwarder).await?);
+    let mut client = DeployinatorClient::new(trust::connect_as(admin.clone(), forwarder_address).await?);
     let refusal =
         client.require_tls(v1::RequireTlsRequest::default()).await.err().context("expected a refusal")?;
     ensure!(refusal.metadata().contains_key("deployinator-ask"), "{refusal:?}");
 
     // A host cannot reuse a call's signature for another call.
     let mut host = DeployinatorClient::new(
-        trust::connect_as(fixture.fleet.credentials_of(forwarder)?, at_leader).await?,
+        trust::connect_as(fixture.fleet.credentials_of(forwarder)?, leader_address).await?,
     );
     for (call, expected) in
         [(Call::ClusterBackup, "for another call"), (Call::ClusterRecover, "signed a different request")]
     {
         let signed = warrant::sign(&admin, call, &[], SystemTime::now()).context("missing warrant")?;
-        let lost =
-            v1::ClusterRecoverRequest { lost: vec!["h2".into()], by: tests::by("x"), ..Default::default() };
-        let mut request = Request::new(tonic::codegen::tokio_stream::once(lost));
+        let recover = v1::ClusterRecoverRequest {
+            lost: vec!["h2".into()],
+            by: tests::test_operator("x"),
+            ..Default::default()
+        };
+        let mut request = Request::new(tonic::codegen::tokio_stream::once(recover));
         request.metadata_mut().insert("deployinator-forwarded", "member".parse()?);
         warrant::attach(&v1::Warrant { certificates: admin.chain(), ..signed }, request.metadata_mut());
         let refusal = host.cluster_recover(request).await.err().context("expected a refusal")?;
@@ -131,14 +135,15 @@ async fn forwarded_calls_need_a_matching_signature() -> Result<()> {
         person(&fixture, "ann", "ann").and_then(|_| Ok(Credentials::open(&fixture.dir().join("ann"))?))?;
     run_ok(&fixture, &[leader], &format!("ban add --key {}", ann.keys()[0])).await?;
     trust::host("h9", &fixture.dir().join("h9"))?;
-    let mut follower =
-        AgentClient::new(trust::connect_as(Credentials::open(&fixture.dir().join("h9"))?, at_leader).await?);
+    let mut follower = AgentClient::new(
+        trust::connect_as(Credentials::open(&fixture.dir().join("h9"))?, leader_address).await?,
+    );
     let signed = warrant::sign(&ann, Call::LiftBan, &[], SystemTime::now())
         .map(|it| v1::Warrant { certificates: ann.chain(), ..it });
     for (warrant, expected) in [(None, "without its caller's signature"), (signed, "is banned")] {
         let by = json!({ "name": "", "reason": "", "caller": { "known_by": "loopback", "name": "h9" } });
         let command = json!({ "proposer": "h9/run", "sequence": 1, "at": 0, "act": { "lift_ban": { "ban": "host h9", "by": by } } });
-        let cluster = tests::show(&fixture, leader).await?.cluster;
+        let cluster = tests::cluster_show(&fixture, leader).await?.cluster;
         let command = command.to_string().into();
         let reply = follower
             .propose(v1::ProposeRequest { version: 1, cluster, command, warrant, may_relay: false })

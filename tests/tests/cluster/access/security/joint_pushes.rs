@@ -1,11 +1,11 @@
-//! A request that names several services needs the role, and an allowed source, for each.
+//! If a request names several services, the caller needs the required role for each, and each must allow the source.
 
 use std::fs;
 
 use anyhow::Result;
 use tests::{AgentCommand, TestFleet, expect_exit};
 
-use super::{person, script_release, started};
+use super::{person, script_release, start_fleet};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
@@ -21,16 +21,16 @@ async fn called_agent_and_leader_check_each_service() -> Result<()> {
     for agent in &fixture.fleet.agents {
         AgentCommand::new(fixture.agent_program(), &agent.config).replace("[service.web]", &services)?;
     }
-    let mut fixture = started(fixture).await?;
+    let mut fixture = start_fleet(fixture).await?;
     let leader = fixture.leader().await?;
-    let called = fixture.other_than(&[leader])?;
-    fixture.fleet.stop(called).await?;
+    let forwarder = fixture.other_than(&[leader])?;
+    fixture.fleet.stop(forwarder).await?;
     // Only this agent gives eve a role for all services.
-    AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[called].config)
+    AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[forwarder].config)
         .replace("[people.eve]\nservices = ['api']", "[people.eve]")?;
-    fixture.fleet.start(called)?;
+    fixture.fleet.start(forwarder)?;
     fixture
-        .wait_at(called, "its roles differ", |status| {
+        .wait_at(forwarder, "the forwarder's roles differ from the leader's", |status| {
             status.fleet_level >= 3 && status.other_roles.len() == 1
         })
         .await?;
@@ -51,22 +51,27 @@ async fn called_agent_and_leader_check_each_service() -> Result<()> {
             (format!("policy set {policy} api"), "operator"),
             ("contract worker".into(), "operator"),
         ] {
-            let output =
-                expect_exit(&fixture, &caller, called, &arguments, (5, &format!("needs {role} of worker")))
-                    .await?;
+            let output = expect_exit(
+                &fixture,
+                &caller,
+                forwarder,
+                &arguments,
+                (5, &format!("needs {role} of worker")),
+            )
+            .await?;
             assert!(name == "eve" || !output.contains("the leader"), "{output}");
         }
     }
 
     let ci = person(&fixture, "ci", "ci")?;
-    for (arguments, end) in [
+    for (arguments, expected) in [
         ("contract api".into(), (5, "needs operator")),
         ("schema set 1 api --reason restored --yes".into(), (5, "needs operator")),
         (format!("push {other} {both}"), (5, "service.worker.sources")),
         (format!("push {allowed} {both} --dry-run"), (0, "to worker")),
         (format!("push {allowed} {both} --policy {policy} --wait"), (0, "worker: completed")),
     ] {
-        expect_exit(&fixture, &ci, called, &arguments, end).await?;
+        expect_exit(&fixture, &ci, forwarder, &arguments, expected).await?;
     }
     Ok(())
 }

@@ -2,23 +2,23 @@
 
 use anyhow::{Context, Result, ensure};
 use api::v1;
-use tests::{Files, TestFleet, client, expect_exit, run_ok};
+use tests::{FileServer, TestFleet, client, expect_exit, run_ok};
 use tonic::Code;
 
-use super::{audit_lines, started};
+use super::{audit_lines, start_fleet};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn oversized_input_is_refused_before_decoding() -> Result<()> {
     let mut fixture = TestFleet::headless(1, "")?;
-    // Decoded, each request for logs below would take more than this.
+    // Limit the agent to 100 MB. Decoding either `LogsRequest` below would need more memory than that.
     fixture.fleet.agents[0].wrapper = ["prlimit", "--data=100000000"].map(String::from).into();
-    let fixture = started(fixture).await?;
+    let fixture = start_fleet(fixture).await?;
     let mut client = client(fixture.fleet.agents[0].address).await?;
-    for (places, expected) in [(4_000_000, "bytes long"), (2_000_000, "entries")] {
+    for (positions, expected) in [(4_000_000, "bytes long"), (2_000_000, "entries")] {
         let request = v1::LogsRequest {
             service: "web".into(),
-            after: vec![v1::LogPlace::default(); places],
+            after: vec![v1::LogPlace::default(); positions],
             ..Default::default()
         };
         let refusal = client.logs(request).await.err().context("expected a refusal")?;
@@ -31,7 +31,7 @@ async fn oversized_input_is_refused_before_decoding() -> Result<()> {
     let deep = super::script_release(&fixture, "deep", "")?;
     std::fs::create_dir_all(format!("{deep}/{}", "a/".repeat(300)))?;
     let archive = run_ok(&fixture, &[], &format!("pack {deep} -o {}", fixture.dir().display())).await?;
-    let address = Files::start().await?.put(archive.trim_end().as_ref())?;
+    let address = FileServer::start().await?.put(archive.trim_end().as_ref())?;
     expect_exit(&fixture, &[], 0, &format!("push {address} --dry-run"), (5, "levels deep")).await?;
     run_ok(&fixture, &[0], "status").await.map(drop)
 }

@@ -1,4 +1,4 @@
-//! Roles for some services, the leader's own check, CI tokens, and the audit trail.
+//! Roles that are limited to some services, the leader's check of forwarded calls, CI tokens, and the audit trail.
 
 use std::fs;
 
@@ -13,7 +13,7 @@ use tests::{TestFleet, expect_exit, run_ok};
 async fn roles_are_scoped_and_checked_by_the_leader() -> Result<()> {
     let mut fixture = TestFleet::headless(3, "[people.bob]\nrole = 'admin'\nservices = ['web']\n")?;
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     fixture.serve(&Recipe::good("release-1")).await?;
     let leader = fixture.leader().await?;
     let forwarder = fixture.other_than(&[leader])?;
@@ -22,9 +22,13 @@ async fn roles_are_scoped_and_checked_by_the_leader() -> Result<()> {
     fs::write(config, fs::read_to_string(config)? + "[people.eve]\nrole = 'admin'\n")?;
     fixture.fleet.start(forwarder)?;
     let name = fixture.fleet.agents[forwarder].host.clone();
-    fixture.wait_at(forwarder, "its roles differ", |status| status.other_roles == [name.as_str()]).await?;
+    fixture
+        .wait_at(forwarder, "the forwarder's roles differ from the leader's", |status| {
+            status.other_roles == [name.as_str()]
+        })
+        .await?;
 
-    for (caller, arguments, end) in [
+    for (caller, arguments, expected) in [
         ("bob", "status", (0, "1 with roles that differ from the leader's")),
         ("bob", "whoami", (0, "bob, admin of web, authenticated by certificate")),
         ("bob", "restart web", (0, "")),
@@ -39,7 +43,7 @@ async fn roles_are_scoped_and_checked_by_the_leader() -> Result<()> {
             &[("DEPLOYINATOR_TLS".into(), folder.display().to_string())],
             forwarder,
             arguments,
-            end,
+            expected,
         )
         .await?;
     }
@@ -57,26 +61,26 @@ async fn oidc_token_allows_push_and_cannot_be_reused() -> Result<()> {
     let rule = "[people.ci]\nrole = 'deployer'\noidc.claims = { repository_id = '7', ref = 'main' }";
     let mut fixture = TestFleet::headless(3, &format!("{rule}\noidc.issuer = '{}'\n", issuer.url()))?;
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     fixture.serve(&Recipe::good("release-1")).await?;
     let leader = fixture.leader().await?;
     let forwarder = fixture.other_than(&[leader])?;
     let third = fixture.other_than(&[leader, forwarder])?;
 
     let dir = fixture.dir().display();
-    let job = |machine: &str, source: &str, mut more: Vec<(String, String)>| {
-        more.push(("XDG_CONFIG_HOME".into(), format!("{dir}/{machine}")));
-        more.push(("DEPLOYINATOR_TLS".into(), format!("ca:demo:{dir}/h1.tls/ca.crt")));
-        more.push(("DEPLOYINATOR_OIDC".into(), source.into()));
-        more
+    let job = |machine: &str, source: &str, mut environment: Vec<(String, String)>| {
+        environment.push(("XDG_CONFIG_HOME".into(), format!("{dir}/{machine}")));
+        environment.push(("DEPLOYINATOR_TLS".into(), format!("ca:demo:{dir}/h1.tls/ca.crt")));
+        environment.push(("DEPLOYINATOR_OIDC".into(), source.into()));
+        environment
     };
     let gitlab = |machine: &str, token: &str| job(machine, "env:TOKEN", vec![("TOKEN".into(), token.into())]);
     let main = [("repository_id", "7"), ("ref", "main")];
     let token = issuer.token("deployinator:demo", &main);
     let topic = issuer.token("deployinator:demo", &[("repository_id", "7"), ("ref", "topic")]);
-    let of_another_key = issuer.token(&format!("deployinator:demo:{}", "0".repeat(64)), &main);
+    let other_key_token = issuer.token(&format!("deployinator:demo:{}", "0".repeat(64)), &main);
     let push = format!("push {} --service web --wait", fixture.release(&Recipe::good("release-2"))?);
-    for (caller, at, arguments, end) in [
+    for (caller, at, arguments, expected) in [
         (job("runner", "github", issuer.github_environment(&main)), forwarder, &*push, (0, "completed")),
         (gitlab("runner", &token), forwarder, "whoami", (0, "ci, deployer, authenticated by oidc")),
         (gitlab("runner", &token), third, "restart web", (0, "")),
@@ -89,10 +93,10 @@ async fn oidc_token_allows_push_and_cannot_be_reused() -> Result<()> {
             "status",
             (5, "audience"),
         ),
-        (gitlab("thief", &of_another_key), forwarder, "status", (5, "audience")),
+        (gitlab("thief", &other_key_token), forwarder, "status", (5, "audience")),
         (gitlab("runner", ""), forwarder, "status", (64, "is not set")),
     ] {
-        println!("{}", expect_exit(&fixture, &caller, at, arguments, end).await?);
+        println!("{}", expect_exit(&fixture, &caller, at, arguments, expected).await?);
     }
     run_ok(&fixture, &[0], "events")
         .await?

@@ -5,7 +5,7 @@ use std::{path::Path, process::Command};
 use anyhow::{Result, ensure};
 use demo::{releases::Recipe, trust};
 use serde_json::Value;
-use tests::{TestFleet, poll_until, run_cli_with, run_ok, skipped};
+use tests::{TestFleet, poll_until, report_skip, run_cli_with, run_ok};
 
 /// The interpreter that sees Debian's Python packages.
 const PYTHON: &str = "/usr/bin/python3";
@@ -20,7 +20,7 @@ async fn python_client_pushes_to_each_agent_over_tls() -> Result<()> {
         "{PYTHON} -c 'import grpc, cryptography' && protoc -I proto --python_out {dir} proto/deployinator/v1/*.proto"
     );
     if !Command::new("sh").args(["-c", &compile]).current_dir(&root).status()?.success() {
-        skipped("this machine has no gRPC for Python");
+        report_skip("this machine has no gRPC for Python");
         return Ok(());
     }
     run_ok(&fixture, &[], &format!("ca new demo --ca {dir}/ca")).await?;
@@ -44,7 +44,8 @@ async fn python_client_pushes_to_each_agent_over_tls() -> Result<()> {
     let admin = [("DEPLOYINATOR_TLS".into(), folder.clone())];
     std::fs::write(format!("{dir}/policy.toml"), "soak = '100ms'")?;
     let policy = format!("policy set {dir}/policy.toml --service web");
-    // `Fleet::formed` does not trust this CA. A rollout does not wait for a host that has not enrolled.
+    // Wait for both hosts, because a rollout does not wait for a host that has not enrolled. This uses the CLI, because
+    // `Fleet::wait_until_formed` does not trust this test's CA.
     for number in [0, 1] {
         poll_until("both hosts have enrolled", async || {
             let (code, text) =
@@ -70,14 +71,14 @@ async fn python_client_pushes_to_each_agent_over_tls() -> Result<()> {
             "web",
             &fixture.release(&Recipe::good(release))?,
         ]);
-        let ended = tokio::time::timeout(tests::WAIT_TIMEOUT, python.output()).await??;
-        ensure!(ended.status.success(), "{ended:?}");
-        ensure!(served.insert(fixture.answers().await?), "{release} is served");
+        let output = tokio::time::timeout(tests::WAIT_TIMEOUT, python.output()).await??;
+        ensure!(output.status.success(), "{output:?}");
+        ensure!(served.insert(fixture.served_releases().await?), "{release} should be served");
     }
-    // The host's name is in its certificate without `--address`.
-    let named = Command::new("openssl")
+    // The certificate is also valid for the host's name, although `--address` gave only its IP address.
+    let host_check = Command::new("openssl")
         .args(["x509", "-noout", "-checkhost", "h1", "-in", &format!("{dir}/h1.tls/tls.crt")])
         .output()?;
-    ensure!(String::from_utf8_lossy(&named.stdout).contains("does match"), "{named:?}");
+    ensure!(String::from_utf8_lossy(&host_check.stdout).contains("does match"), "{host_check:?}");
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Permission to run commands, and the rights that they have.
+//! Which callers may run commands, and which privileges those commands get.
 
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 
@@ -12,9 +12,10 @@ async fn run_requires_operator_and_is_audited() -> Result<()> {
     let people = "[people]\nci.role = 'deployer'\ndba = { role = 'operator', services = ['db'] }\nbob = { role = 'operator', services = ['web'] }\n";
     let mut fixture = TestFleet::headless(1, people)?;
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     fixture.serve(&Recipe::good("one")).await?;
-    for (name, end) in [("ci", (5, "needs operator")), ("dba", (5, "needs operator")), ("bob", (0, "hello"))]
+    for (name, expected) in
+        [("ci", (5, "needs operator")), ("dba", (5, "needs operator")), ("bob", (0, "hello"))]
     {
         let folder = fixture.dir().join(name);
         demo::trust::person(name, &folder)?;
@@ -24,7 +25,7 @@ async fn run_requires_operator_and_is_audited() -> Result<()> {
                 &[("DEPLOYINATOR_TLS".into(), folder.display().to_string())],
                 0,
                 arguments,
-                end,
+                expected,
             )
             .await?;
         }
@@ -42,7 +43,7 @@ async fn run_requires_operator_and_is_audited() -> Result<()> {
 async fn reload_stops_only_runs_of_demoted_callers() -> Result<()> {
     let mut fixture = TestFleet::headless(1, "[people]\nbob.role = 'operator'\neve.role = 'operator'\n")?;
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     fixture.serve(&Recipe::good("one")).await?;
     let open =
         |name| anyhow::Ok(shell(&fixture, &[], "echo $$; exec cat").envs(fixture.person(name)?).spawn()?);
@@ -71,10 +72,10 @@ async fn signatures_disable_run_unless_allowed() -> Result<()> {
     let (fixture, _) = TestFleet::serving(1).await?;
     let daemon = AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[0].config);
     let signatures = format!("signatures = {{ people = 1, signers = {:?} }}", fixture.dir().join("signers"));
-    for (line, answer) in [(&*signatures, "it requires signatures"), ("run = true", "hello")] {
+    for (line, expected) in [(&*signatures, "it requires signatures"), ("run = true", "hello")] {
         daemon.replace("[service.web]", &format!("[service.web]\n{line}"))?;
         fixture.fleet.signal(0, Signal::HUP)?;
-        wait_for_output(&fixture, "run -- echo hello", answer).await?;
+        wait_for_output(&fixture, "run -- echo hello", expected).await?;
     }
     Ok(())
 }
@@ -83,7 +84,7 @@ async fn signatures_disable_run_unless_allowed() -> Result<()> {
 #[ignore = "needs root"]
 async fn runs_and_variables_get_only_service_privileges() -> Result<()> {
     if !rustix::process::geteuid().is_root() {
-        tests::skipped("only root can change its user");
+        tests::report_skip("only root can change its user");
         return Ok(());
     }
     let mut fixture = TestFleet::headless(1, "")?;
@@ -95,13 +96,16 @@ async fn runs_and_variables_get_only_service_privileges() -> Result<()> {
     fs::set_permissions(&traces, fs::Permissions::from_mode(0o777))?;
     fs::set_permissions(fixture.dir(), fs::Permissions::from_mode(0o755))?;
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
-    let source = fixture.release(&Recipe { first: "exec sleep 600".into(), ..Recipe::good("one") })?;
+    fixture.fleet.wait_until_formed().await?;
+    let source = fixture.release(&Recipe { prelude: "exec sleep 600".into(), ..Recipe::good("one") })?;
     fs::write(format!("{source}/bin/migrate"), "#!/bin/sh\n")?;
-    // The loader of each process that gets these variables creates a file, which shows its user.
+    // With these variables, the dynamic loader creates a file for each process. Its owner is the process's user.
     let manifest = format!("[environment]\nLD_DEBUG = 'files'\nLD_DEBUG_OUTPUT = {:?}", traces.join("pid"));
     fs::write(format!("{source}/deployinator.toml"), manifest)?;
-    assert_eq!(fixture.watch(&fixture.push(&source, tests::policy()).await?).ended().await?.exit_code, 0);
+    assert_eq!(
+        fixture.watch(&fixture.push(&source, tests::policy()).await?).wait_for_end().await?.exit_code,
+        0
+    );
 
     let name = fixture.fleet.agents[0].state.join("current/web/NAME");
     let mut child =

@@ -12,16 +12,16 @@ fn socket(fixture: &TestFleet) -> String {
 }
 
 /// Runs the CLI at the first agent's socket, without a certificate.
-async fn as_root(fixture: &TestFleet, arguments: &str, end: (i32, &str)) -> Result<String> {
+async fn as_root(fixture: &TestFleet, arguments: &str, expected: (i32, &str)) -> Result<String> {
     let arguments = format!("--agent {} {arguments}", socket(fixture));
-    expect_exit(fixture, &[("DEPLOYINATOR_TLS".into(), String::new())], 0, &arguments, end).await
+    expect_exit(fixture, &[("DEPLOYINATOR_TLS".into(), String::new())], 0, &arguments, expected).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn root_runs_only_locally_and_is_audited() -> Result<()> {
     let (fixture, _) = TestFleet::serving(2).await?;
-    // Any other caller would be sent to h2.
+    // With h1 drained, the command of any caller other than root on h1 would run on h2.
     run_ok(&fixture, &[0], "hosts drain h1 --wait").await?;
     as_root(&fixture, "run -- printenv DEPLOYINATOR_HOST", (0, "h1")).await?;
     let started = as_root(&fixture, "run --detach -- sleep 600", (0, "h1.")).await?;
@@ -60,17 +60,17 @@ async fn root_runs_only_locally_and_is_audited() -> Result<()> {
 async fn host_certificate_cannot_run_commands() -> Result<()> {
     let (fixture, _) = TestFleet::serving(2).await?;
     let certificate = [("DEPLOYINATOR_TLS".into(), fixture.dir().join("h1.tls").display().to_string())];
-    for (at, arguments) in [
+    for (agent, arguments) in [
         (0, "run -- true"),
         (1, "run -- true"),
         (0, "runs list"),
         (0, "runs logs h1.0"),
         (0, "runs stop h1.0"),
     ] {
-        expect_exit(&fixture, &certificate, at, arguments, (5, "host h1 is known here as viewer")).await?;
+        expect_exit(&fixture, &certificate, agent, arguments, (5, "host h1 is known here as viewer")).await?;
     }
-    let nothing = [("DEPLOYINATOR_TLS".into(), String::new())];
-    expect_exit(&fixture, &nothing, 0, "run -- true", (5, "accepts only TLS")).await.map(drop)
+    let no_certificate = [("DEPLOYINATOR_TLS".into(), String::new())];
+    expect_exit(&fixture, &no_certificate, 0, "run -- true", (5, "accepts only TLS")).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -93,11 +93,11 @@ async fn signatures_and_run_false_forbid_roots_commands_too() -> Result<()> {
 #[ignore = "needs root"]
 async fn non_root_socket_user_cannot_run_commands() -> Result<()> {
     if !rustix::process::geteuid().is_root() {
-        tests::skipped("only root can change its user");
+        tests::report_skip("only root can change its user");
         return Ok(());
     }
     let (fixture, _) = TestFleet::serving(1).await?;
-    // The account may not be able to reach the build directory.
+    // Copy the CLI, because the unprivileged account may have no access to the build directory.
     let program = fixture.dir().join("deployinator");
     let copied = Command::new("cp").arg(fixture.fleet.cli().get_program()).arg(&program).status().await?;
     assert!(copied.success());

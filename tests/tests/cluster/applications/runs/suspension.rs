@@ -14,17 +14,17 @@ const SUSPENSION: Duration = Duration::from_secs(17);
 async fn suspended_client_keeps_command_until_killed() -> Result<()> {
     let (fixture, _) = TestFleet::serving(1).await?;
     let gate = fixture.dir().join("gate");
-    let suspended = async |then: &str| {
-        let script = format!("echo $$; until [ -e {gate:?} ]; do sleep 0.1; done; {then}");
+    let spawn_suspended = async |script_tail: &str| {
+        let script = format!("echo $$; until [ -e {gate:?} ]; do sleep 0.1; done; {script_tail}");
         let mut child = shell(&fixture, &[], &script).spawn()?;
         let pid = first_line(&mut child).await?;
         signal(pid_of(&child)?, Signal::STOP)?;
         anyhow::Ok((child, pid))
     };
-    // The first fills every buffer, and the second exits during the suspension.
-    let (mut busy, _) = suspended("head -c 20000000 /dev/zero; exit 7").await?;
-    let (mut finished, _) = suspended("exit 7").await?;
-    let (mut killed, pid) = suspended("exec sleep 600").await?;
+    // The output of `busy` fills every buffer. The command of `finished` exits while its client is suspended.
+    let (mut busy, _) = spawn_suspended("head -c 20000000 /dev/zero; exit 7").await?;
+    let (mut finished, _) = spawn_suspended("exit 7").await?;
+    let (mut killed, pid) = spawn_suspended("exec sleep 600").await?;
     fs::write(&gate, "")?;
     tokio::time::sleep(SUSPENSION).await;
 

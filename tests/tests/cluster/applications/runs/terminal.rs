@@ -32,8 +32,13 @@ async fn console_gets_window_sizes_and_control_keys() -> Result<()> {
         |ws_row| tcsetwinsize(&pty.slave, Winsize { ws_row, ws_col: 99, ws_xpixel: 0, ws_ypixel: 0 });
     let is_raw = || tcgetattr(&pty.slave).map(|it| !it.local_modes.contains(LocalModes::ICANON));
     let console = |script| {
-        let end = || pty.slave.try_clone();
-        shell(&fixture, &[], script).env("TERM", "vt100").stdin(end()?).stdout(end()?).stderr(end()?).spawn()
+        let slave = || pty.slave.try_clone();
+        shell(&fixture, &[], script)
+            .env("TERM", "vt100")
+            .stdin(slave()?)
+            .stdout(slave()?)
+            .stderr(slave()?)
+            .spawn()
     };
     resize(31)?;
     let mut child = console(
@@ -70,8 +75,13 @@ async fn console_inherits_modes_and_default_locale() -> Result<()> {
     modes.special_codes[SpecialCodeIndex::VERASE] = 8;
     tcsetattr(&pty.slave, OptionalActions::Now, &modes)?;
     let console = |locale, script| {
-        let end = || pty.slave.try_clone();
-        shell(&fixture, &[], script).env("LC_ALL", locale).stdin(end()?).stdout(end()?).stderr(end()?).spawn()
+        let slave = || pty.slave.try_clone();
+        shell(&fixture, &[], script)
+            .env("LC_ALL", locale)
+            .stdin(slave()?)
+            .stdout(slave()?)
+            .stderr(slave()?)
+            .spawn()
     };
     let mut child = console("de_DE.utf8", "echo [$LANG]; head -n 1 | od -An -tx1")?;
     wait_for_text(terminal, "[C.UTF-8]").await?;
@@ -84,7 +94,10 @@ async fn console_inherits_modes_and_default_locale() -> Result<()> {
 
     let source = fixture.release(&Recipe::good("two"))?;
     fs::write(format!("{source}/deployinator.toml"), "[environment]\nLANG = 'POSIX'")?;
-    assert_eq!(fixture.watch(&fixture.push(&source, tests::policy()).await?).ended().await?.exit_code, 0);
+    assert_eq!(
+        fixture.watch(&fixture.push(&source, tests::policy()).await?).wait_for_end().await?.exit_code,
+        0
+    );
     timeout(WAIT_TIMEOUT, console("de_DE.UTF-8", "echo [$LANG]")?.wait()).await??;
     wait_for_text(terminal, "[POSIX]").await
 }
@@ -97,7 +110,7 @@ async fn console_follows_the_shells_job_control() -> Result<()> {
     let mut terminal = &File::from(pty.master);
     rustix::io::ioctl_fionbio(terminal, true)?;
     let is_raw = || tcgetattr(&pty.slave).map(|it| !it.local_modes.contains(LocalModes::ICANON));
-    let becomes_raw =
+    let wait_for_raw_mode =
         async || poll_until("the terminal is raw", async || is_raw().ok().filter(|raw| *raw)).await;
     // Unlike bash, dash does not reset the terminal when a job is suspended. Each `read` waits for the test.
     let script = r#"set -m
@@ -106,17 +119,17 @@ async fn console_follows_the_shells_job_control() -> Result<()> {
         for step in 1 2 3; do read line; echo "shell $line"; fg; echo "fg $?"; done"#;
     let cli = fixture.fleet.cli();
     let pid_file = fixture.dir().join("pid");
-    let end = || pty.slave.try_clone();
+    let slave = || pty.slave.try_clone();
     let mut command = Command::new("setsid");
     command.args(["--ctty", "sh", "-c", script]).arg(cli.get_program()).arg(&pid_file);
     command.envs(cli.get_envs().filter_map(|(name, value)| Some((name, value?))));
-    let _shell = command.stdin(end()?).stdout(end()?).stderr(end()?).kill_on_drop(true).spawn()?;
+    let _shell = command.stdin(slave()?).stdout(slave()?).stderr(slave()?).kill_on_drop(true).spawn()?;
 
     wait_for_text(terminal, "started").await?;
     assert!(!is_raw()?);
     terminal.write_all(b"one\n")?;
     wait_for_text(terminal, "shell one").await?;
-    becomes_raw().await?;
+    wait_for_raw_mode().await?;
     terminal.write_all(b"two\r")?;
     wait_for_text(terminal, "got two").await?;
 
@@ -126,13 +139,13 @@ async fn console_follows_the_shells_job_control() -> Result<()> {
     assert!(!is_raw()?);
     let cooked = tcgetattr(&pty.slave)?;
     terminal.write_all(b"\n")?;
-    becomes_raw().await?;
+    wait_for_raw_mode().await?;
 
     signal(pid, Signal::STOP)?;
     wait_for_text(terminal, "fg 147").await?;
     tcsetattr(&pty.slave, OptionalActions::Now, &cooked)?;
     terminal.write_all(b"\n")?;
-    becomes_raw().await?;
+    wait_for_raw_mode().await?;
     terminal.write_all(b"\x04")?;
     wait_for_text(terminal, "fg 3").await?;
     assert!(!is_raw()?);

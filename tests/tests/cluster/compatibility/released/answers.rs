@@ -16,7 +16,7 @@ use tokio::{process::Command, time::timeout};
 const PROGRESS_ITEM: &str = "waits";
 
 /// A command's output and exit code.
-struct Answer {
+struct CommandOutput {
     command: String,
     code: i32,
     lines: Vec<Value>,
@@ -29,11 +29,11 @@ pub(super) async fn compare(
     cli: impl Fn() -> process::Command,
 ) -> Result<()> {
     let mut failures = Vec::new();
-    let mut before = Vec::new();
-    for old in parse_answers(file)? {
+    let mut earlier_lines = Vec::new();
+    for old in parse_recording(file)? {
         let new = run(fixture, cli(), &old.command).await?;
-        let differences = differences(&old, &new, &before);
-        before.extend(new.lines);
+        let differences = differences(&old, &new, &earlier_lines);
+        earlier_lines.extend(new.lines);
         if !differences.is_empty() {
             failures.push(format!("`{}`: {differences:#?}", old.command));
         }
@@ -43,24 +43,24 @@ pub(super) async fn compare(
 }
 
 /// Parses a recording. Each entry has `$ ARGUMENTS`, `= CODE`, and lines of JSON.
-fn parse_answers(file: &Path) -> Result<Vec<Answer>> {
+fn parse_recording(file: &Path) -> Result<Vec<CommandOutput>> {
     let text = fs::read_to_string(file)?;
-    let mut answers: Vec<Answer> = Vec::new();
+    let mut outputs: Vec<CommandOutput> = Vec::new();
     for line in text.lines() {
         if let Some(command) = line.strip_prefix("$ ") {
-            answers.push(Answer { command: command.to_owned(), code: 0, lines: Vec::new() });
+            outputs.push(CommandOutput { command: command.to_owned(), code: 0, lines: Vec::new() });
             continue;
         }
-        let answer = answers.last_mut().context("recorded output should start with its command")?;
+        let output = outputs.last_mut().context("recorded output should start with its command")?;
         match line.strip_prefix("= ") {
-            Some(code) => answer.code = code.parse()?,
-            None => answer.lines.push(serde_json::from_str(line)?),
+            Some(code) => output.code = code.parse()?,
+            None => output.lines.push(serde_json::from_str(line)?),
         }
     }
-    Ok(answers)
+    Ok(outputs)
 }
 
-async fn run(fixture: &TestFleet, cli: process::Command, command: &str) -> Result<Answer> {
+async fn run(fixture: &TestFleet, cli: process::Command, command: &str) -> Result<CommandOutput> {
     let mut cli = Command::from(cli);
     cli.args(["--output", "json"]).args(command.split(' ')).env("USER", "operator");
     cli.env("XDG_CONFIG_HOME", fixture.dir().join("config"));
@@ -70,7 +70,7 @@ async fn run(fixture: &TestFleet, cli: process::Command, command: &str) -> Resul
     let lines = String::from_utf8(output.stdout)?;
     let lines = lines.lines().map(serde_json::from_str).collect::<Result<_, _>>();
     let lines = lines.with_context(|| format!("`{command}` should print JSON lines"))?;
-    Ok(Answer {
+    Ok(CommandOutput {
         command: command.to_owned(),
         code: output.status.code().context("missing exit code")?,
         lines,
@@ -82,11 +82,11 @@ fn missing_fields(old: &Value, new: &Value, path: &str) -> Vec<String> {
     match (old, new) {
         (Value::Null, _) | (_, Value::Null) => Vec::new(),
         (Value::Object(old), Value::Object(new)) => {
-            let missing_fields = old.iter().flat_map(|(key, old)| match new.get(key) {
+            let missing = old.iter().flat_map(|(key, old)| match new.get(key) {
                 Some(new) => missing_fields(old, new, &format!("{path}.{key}")),
                 None => vec![format!("{path}.{key} is gone")],
             });
-            missing_fields.collect()
+            missing.collect()
         }
         (Value::Array(old), Value::Array(new)) => {
             let closest = |old| {
@@ -102,15 +102,15 @@ fn missing_fields(old: &Value, new: &Value, path: &str) -> Vec<String> {
 }
 
 /// Lists the incompatibilities of `new`. For each recorded line, one line of the same kind must have all its fields.
-/// Earlier answers count too, as timing decides which events a watch prints before it ends.
-fn differences(old: &Answer, new: &Answer, before: &[Value]) -> BTreeSet<String> {
+/// Earlier commands' lines count too, as timing decides which events a watch prints before it ends.
+fn differences(old: &CommandOutput, new: &CommandOutput, earlier_lines: &[Value]) -> BTreeSet<String> {
     let kind = |line: &Value| (line.get("item").cloned(), line.get("kind").cloned());
     let mut differences = BTreeSet::new();
     for line in old.lines.iter().filter(|line| line["item"] != PROGRESS_ITEM) {
-        let before = before.iter().filter(|_| line["item"] == "event");
-        let same_kind = new.lines.iter().chain(before).filter(|new| kind(new) == kind(line));
+        let earlier_lines = earlier_lines.iter().filter(|_| line["item"] == "event");
+        let same_kind = new.lines.iter().chain(earlier_lines).filter(|new| kind(new) == kind(line));
         match same_kind.map(|new| missing_fields(line, new, "")).min_by_key(Vec::len) {
-            Some(missing_fields) => differences.extend(missing_fields),
+            Some(missing) => differences.extend(missing),
             None => drop(differences.insert(format!("no line like {line}"))),
         }
     }

@@ -4,49 +4,51 @@ use std::fs;
 
 use anyhow::{Context, Result};
 use demo::programs::Released;
-use tests::{TestFleet, answer_at, poll_until};
+use tests::{TestFleet, poll_until, query_release_at};
 
 use super::{
     answers,
     cli::{self, json, run},
-    recorded, restored,
+    recording_path, restore_fleet,
 };
 
 tests::for_each_recording!(from level 4: services_keep_their_definitions_folders_and_secrets);
 
 async fn services_keep_their_definitions_folders_and_secrets(release: Released) -> Result<()> {
-    let (_lock, mut fixture) = restored(release, "application.tar.gz", 2).await?;
-    // The second host must fetch these values from the first, with its recorded grant.
+    let (_lock, mut fixture) = restore_fleet(release, "application.tar.gz", 2).await?;
+    // Delete the second host's secrets. It must fetch them from the first host, which the recorded grant permits.
     fs::remove_dir_all(fixture.fleet.agents[1].state.join("services/worker/secrets"))?;
     fixture.fleet.start_all()?;
-    all_run(&fixture, 2, "unset").await?;
+    assert_all_run(&fixture, 2, "unset").await?;
     for agent in &fixture.fleet.agents {
         assert_eq!(fs::read_to_string(agent.state.join("current/web/storage/cache"))?, "cached\n");
     }
-    answers::compare(&fixture, &recorded(release, "application-answers.txt"), || cli::command(&fixture))
-        .await?;
+    answers::compare(&fixture, &recording_path(release, "application-answers.txt"), || {
+        cli::command(&fixture)
+    })
+    .await?;
     let secrets = json(&fixture, "secrets list").await?;
     assert_eq!(secrets["services"][0]["future_hosts"], false);
     assert_eq!(secrets["services"][1]["future_hosts"], true);
 
     run(&fixture, "rollback --wait").await?;
-    all_run(&fixture, 1, "unset").await?;
+    assert_all_run(&fixture, 1, "unset").await?;
 
     run(&fixture, "push pushed/release-3 --wait").await?;
-    all_run(&fixture, 3, "staged").await?;
+    assert_all_run(&fixture, 3, "staged").await?;
     assert_eq!(fs::read_to_string(fixture.dir().join("runs"))?, "migrate 3 second\n");
     Ok(())
 }
 
 /// Checks the ports, variables and persistent files of release `number`. `staged` is the value of `STAGED` in `web`.
-async fn all_run(fixture: &TestFleet, number: u16, staged: &str) -> Result<()> {
+async fn assert_all_run(fixture: &TestFleet, number: u16, staged: &str) -> Result<()> {
     let status =
         poll_until("both services are healthy", async || json(fixture, "status --check").await.ok()).await?;
     let release = status["services"][0]["completed"].as_str().context("missing release")?;
     let first_port = 8100 + 10 * number;
     for agent in &fixture.fleet.agents {
         for port in [first_port, first_port + 1] {
-            let answer = async || answer_at(agent.address.ip(), port).await.ok();
+            let answer = async || query_release_at(agent.address.ip(), port).await.ok();
             assert_eq!(poll_until(&format!("port {port} answers"), answer).await?, release);
         }
         for (service, token, staged) in [("web", "second", staged), ("worker", "first", "unset")] {

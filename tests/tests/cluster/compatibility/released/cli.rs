@@ -21,13 +21,13 @@ pub(super) fn command(fixture: &TestFleet) -> Command {
     cli
 }
 
-/// Checks the exit code, and that either stream contains `words`. Returns standard output.
+/// Checks the exit code, and that either stream contains the expected text. Returns standard output.
 pub(super) async fn expect(fixture: &TestFleet, arguments: &str, expected: (i32, &str)) -> Result<String> {
     expect_with(command(fixture), arguments, expected).await
 }
 
 /// Like [`expect`], with a [`command`] that the caller has adjusted.
-pub(super) async fn expect_with(cli: Command, arguments: &str, (code, words): (i32, &str)) -> Result<String> {
+pub(super) async fn expect_with(cli: Command, arguments: &str, (code, text): (i32, &str)) -> Result<String> {
     let mut cli = tokio::process::Command::from(cli);
     cli.args(arguments.split(' ')).kill_on_drop(true);
     let output =
@@ -35,8 +35,8 @@ pub(super) async fn expect_with(cli: Command, arguments: &str, (code, words): (i
     let out = String::from_utf8(output.stdout)?;
     let err = String::from_utf8(output.stderr)?;
     ensure!(
-        output.status.code() == Some(code) && (out.contains(words) || err.contains(words)),
-        "`{arguments}`: expected {code} and {words:?}, got {}: {out}{err}",
+        output.status.code() == Some(code) && (out.contains(text) || err.contains(text)),
+        "`{arguments}`: expected {code} and {text:?}, got {}: {out}{err}",
         output.status
     );
     Ok(out)

@@ -1,17 +1,18 @@
-//! The fleet of `record-gated.sh`. Release 3 serves, h3 is drained, and release 4 needs a second approval and a thaw.
+//! The fleet that `record-gated.sh` recorded. Release 3 serves, and h3 is drained. The rollout of release 4 waits for a
+//! second approval, and for an operator to lift a freeze.
 
 use std::{fs, net::SocketAddr, time::Duration};
 
 use anyhow::{Context, Result};
 use demo::programs::Released;
 use serde_json::Value;
-use tests::{TestFleet, answer, http, poll_until};
+use tests::{TestFleet, http, poll_until, query_release};
 use tokio::{task::JoinSet, time::sleep};
 
 use super::{
     answers,
     cli::{self, expect, json, run},
-    recorded, restored,
+    recording_path, restore_fleet,
 };
 use crate::observability::notifications::receiver::Receiver;
 
@@ -20,10 +21,10 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 tests::for_each_recording!(from level 3: frozen_fleet_keeps_rules_and_finishes_rollout);
 
-/// One test, because the recording's addresses allow only one replay at a time.
+/// All checks share one test, because the recording has fixed addresses and so allows only one replay at a time.
 async fn frozen_fleet_keeps_rules_and_finishes_rollout(release: Released) -> Result<()> {
-    let (_lock, mut fixture) = restored(release, "gated.tar.gz", 3).await?;
-    let receiver = Receiver::up(|_, _| Some(200))?;
+    let (_lock, mut fixture) = restore_fleet(release, "gated.tar.gz", 3).await?;
+    let receiver = Receiver::spawn(|_, _| Some(200))?;
     for file in ["url", "secret"] {
         fs::copy(receiver.files.path().join(file), fixture.dir().join(file))?;
     }
@@ -36,7 +37,8 @@ async fn frozen_fleet_keeps_rules_and_finishes_rollout(release: Released) -> Res
         assert!(!log.contains("targets.json"), "{log}");
     }
     poll_until("the service is healthy", async || run(&fixture, "status --check").await.ok()).await?;
-    answers::compare(&fixture, &recorded(release, "gated-answers.txt"), || cli::command(&fixture)).await?;
+    answers::compare(&fixture, &recording_path(release, "gated-answers.txt"), || cli::command(&fixture))
+        .await?;
 
     let history = json(&fixture, "history").await?;
     let [held, third, second, first] = [0, 1, 2, 3].map(|index| &history["rollouts"][index]);
@@ -48,14 +50,14 @@ async fn frozen_fleet_keeps_rules_and_finishes_rollout(release: Released) -> Res
     check_gate_and_freeze(&fixture, held).await?;
     assert_all_serve(&fixture, held).await?;
 
-    // The floor is 2 until the recorded contract runs.
+    // The schema floor is 2 until `contract` raises it. So release 1 is refused now, and release 2 only afterwards.
     expect(&fixture, "push pushed/release-1", (5, "dump-migrate")).await?;
     let to_second = format!("rollback --to {} --dry-run", release_of(second)?);
     run(&fixture, &to_second).await?;
     run(&fixture, "contract --wait").await?;
     expect(&fixture, &to_second, (5, "dump-contract")).await?;
 
-    // The hosts have the only copies of this upload.
+    // Release 3 was uploaded, so this rollback depends on the copies that the hosts have kept.
     run(&fixture, "rollback --wait").await?;
     assert_all_serve(&fixture, third).await?;
     assert_eq!(fs::read_to_string(fixture.dir().join("runs"))?, "migrate 4\ncontract\n");
@@ -95,7 +97,7 @@ async fn wait_for_responders(fixture: &TestFleet, statuses: [u16; 3]) -> Result<
 
 async fn assert_all_serve(fixture: &TestFleet, rollout: &Value) -> Result<()> {
     for agent in &fixture.fleet.agents {
-        assert_eq!(answer(agent.address.ip()).await?, release_of(rollout)?, "{}", agent.host);
+        assert_eq!(query_release(agent.address.ip()).await?, release_of(rollout)?, "{}", agent.host);
     }
     Ok(())
 }

@@ -13,7 +13,7 @@ use demo::fleet::Agent;
 use tests::{TestFleet, poll_until};
 use tokio::net::TcpListener;
 
-/// The folder that the recorded files name.
+/// The folder in which the fleet was recorded. Paths in the recorded files start with it.
 const RECORDED_AT: &str = "/tmp/deployinator-released";
 
 /// Replaces the fixture's hosts with the recorded ones, as after a boot. Starts no agent.

@@ -8,8 +8,8 @@ use tests::TestFleet;
 
 use super::{
     cli::{self, expect, expect_with, run},
-    recorded,
     recording::{listen_address, lock_addresses, relocate, unpack},
+    recording_path,
 };
 
 tests::for_each_recording!(from level 4: setup_keeps_its_site_and_people);
@@ -17,7 +17,7 @@ tests::for_each_recording!(from level 4: setup_keeps_its_site_and_people);
 async fn setup_keeps_its_site_and_people(release: Released) -> Result<()> {
     // The fake `ssh` starts the agents. The fixture only provides a folder, and kills them at the end.
     let fixture = TestFleet::headless(1, "")?;
-    unpack(&recorded(release, "site.tar.gz"), fixture.dir())?;
+    unpack(&recording_path(release, "site.tar.gz"), fixture.dir())?;
     for person in ["bob", "eve"] {
         relocate(&fixture.dir().join(person).join("deployinator/fleets/released.json"), fixture.dir())?;
     }
@@ -59,7 +59,7 @@ async fn check_people(fixture: &TestFleet) -> Result<()> {
     expect_as(fixture, "bob", "whoami", (0, "deployer")).await
 }
 
-/// A new host makes `setup` write the site again, from the recorded settings.
+/// Adds a host, and checks that `setup` regenerates Caddy's site configuration from the recorded settings.
 async fn add_host(fixture: &TestFleet, first: IpAddr) -> Result<()> {
     let second = format!("{first}0");
     run(fixture, &format!("setup root@h2 --address {second}")).await?;

@@ -5,25 +5,26 @@ use std::{fs, process::Command};
 use anyhow::Result;
 use demo::programs::Released;
 use model::system::ledger::Ledger;
-use tests::{TestFleet, run_ok, skipped, wait_for_output};
+use tests::{TestFleet, report_skip, run_ok, wait_for_output};
 
-use super::{STAND_INS, answers, recorded, restored};
+use super::{STAND_INS, answers, recording_path, restore_fleet};
 
 tests::for_each_recording!(from level 3: recorded_system_release_rolls_back);
 
 async fn recorded_system_release_rolls_back(release: Released) -> Result<()> {
     let systemd = format!("{STAND_INS}/systemd");
     if !Command::new(&systemd).arg("true").status()?.success() {
-        skipped("this machine allows no mounts in user namespaces");
+        report_skip("this machine allows no mounts in user namespaces");
         return Ok(());
     }
-    let (_lock, mut fixture) = restored(release, "system.tar.gz", 1).await?;
+    let (_lock, mut fixture) = restore_fleet(release, "system.tar.gz", 1).await?;
     let before = ledger(&fixture)?;
     fixture.fleet.agents[0].wrapper = vec![systemd];
     fixture.fleet.start_all()?;
     fixture.wait_at(0, "the host leads", |status| !status.stale).await?;
     wait_for_output(&fixture, "hosts list", "@system ok").await?;
-    answers::compare(&fixture, &recorded(release, "system-answers.txt"), || fixture.fleet.cli()).await?;
+    answers::compare(&fixture, &recording_path(release, "system-answers.txt"), || fixture.fleet.cli())
+        .await?;
 
     run_ok(&fixture, &[0], "system rollback --wait").await?;
     assert_eq!(fs::read_to_string(fixture.dir().join("applied"))?, "system-1\n");

@@ -1,4 +1,4 @@
-//! On a full disk, the agent keeps working from its reserve.
+//! On a full disk, the agent keeps working by using the disk space that it reserved earlier.
 
 use std::{
     fs::{self, File},
@@ -11,14 +11,14 @@ use std::{
 use anyhow::Result;
 use demo::releases::Recipe;
 use tests::{
-    Disk, TestFleet, answer, expect_exit, policy, poll_until, run_cli, run_ok, wait_for_output,
+    Disk, TestFleet, expect_exit, policy, poll_until, query_release, run_cli, run_ok, wait_for_output,
     with_own_mounts,
 };
 
 /// One host that serves its second release, with a secret. Also returns the first release's id.
 async fn updated_host() -> Result<(TestFleet, Disk, String)> {
     let (fixture, mut disks) = TestFleet::with_disks(1).await?;
-    let first = served(&fixture).await?;
+    let first = served_release(&fixture).await?;
     let secrets = fixture.dir().join("prod.env");
     fs::write(&secrets, "TOKEN=on-a-full-disk")?;
     run_ok(&fixture, &[0], &format!("secrets import {} --service web --wait", secrets.display())).await?;
@@ -26,22 +26,22 @@ async fn updated_host() -> Result<(TestFleet, Disk, String)> {
     Ok((fixture, disks.remove(0), first))
 }
 
-async fn served(fixture: &TestFleet) -> Result<String> {
-    answer(fixture.fleet.agents[0].address.ip()).await
+async fn served_release(fixture: &TestFleet) -> Result<String> {
+    query_release(fixture.fleet.agents[0].address.ip()).await
 }
 
 fn reserve_bytes(fixture: &TestFleet) -> Result<u64> {
     Ok(fs::metadata(fixture.fleet.agents[0].state.join("disk-reserve/space"))?.len())
 }
 
-async fn reports_disk_and_rolls_back(fixture: &mut TestFleet, first: &str) -> Result<()> {
+async fn assert_full_disk_reported_and_rollback_works(fixture: &mut TestFleet, first: &str) -> Result<()> {
     wait_for_output(fixture, "status", "has a full disk").await?;
     let state = fixture.fleet.agents[0].state.display().to_string();
     expect_exit(fixture, &[], 0, "status --check", (1, &state)).await?;
     run_ok(fixture, &[0], "restart web --wait").await?;
     run_ok(fixture, &[0], "rollback --wait").await?;
-    assert_eq!(served(fixture).await?, first);
-    assert_eq!(fixture.fleet.ended(), None);
+    assert_eq!(served_release(fixture).await?, first);
+    assert_eq!(fixture.fleet.first_exited(), None);
     Ok(())
 }
 
@@ -50,7 +50,7 @@ async fn reports_disk_and_rolls_back(fixture: &mut TestFleet, first: &str) -> Re
 async fn rollback_works_while_freed_space_is_taken() -> Result<()> {
     with_own_mounts(|| async {
         let (mut fixture, mut disk, first) = updated_host().await?;
-        let complete = reserve_bytes(&fixture)?;
+        let initial_bytes = reserve_bytes(&fixture)?;
         let mut uploads = File::create(fixture.fleet.agents[0].state.join("uploads"))?;
         disk.fill()?;
         let running = Arc::new(());
@@ -62,24 +62,24 @@ async fn rollback_works_while_freed_space_is_taken() -> Result<()> {
                 }
             }
         });
-        reports_disk_and_rolls_back(&mut fixture, &first).await?;
+        assert_full_disk_reported_and_rollback_works(&mut fixture, &first).await?;
         fixture.reboot(0)?;
-        fixture.all_on(&first).await?;
-        let used = complete - reserve_bytes(&fixture)?;
+        fixture.wait_until_all_serve(&first).await?;
+        let used = initial_bytes - reserve_bytes(&fixture)?;
         println!("used {used} bytes of the reserve");
-        assert!(used > 0 && used < complete / 2);
+        assert!(used > 0 && used < initial_bytes / 2);
 
         let push = fixture.push(&fixture.release(&Recipe::good("release-3"))?, policy()).await?;
         wait_for_output(&fixture, "status", "of free space").await?;
-        assert_eq!(served(&fixture).await?, first);
+        assert_eq!(served_release(&fixture).await?, first);
 
         drop(running);
         application.join().expect("thread should not panic");
         disk.repair()?;
-        fixture.watch(&push).ended().await?;
-        assert_ne!(served(&fixture).await?, first);
+        fixture.watch(&push).wait_for_end().await?;
+        assert_ne!(served_release(&fixture).await?, first);
         poll_until("the reserve is refilled", async || {
-            reserve_bytes(&fixture).ok().filter(|it| *it == complete)
+            reserve_bytes(&fixture).ok().filter(|it| *it == initial_bytes)
         })
         .await?;
         let passes =
@@ -94,8 +94,8 @@ async fn rollback_works_while_freed_space_is_taken() -> Result<()> {
 async fn rollback_works_without_free_inodes() -> Result<()> {
     with_own_mounts(|| async {
         let (mut fixture, disk, first) = updated_host().await?;
-        disk.leave_room_for(0)?;
-        reports_disk_and_rolls_back(&mut fixture, &first).await
+        disk.fill_inodes_leaving(0)?;
+        assert_full_disk_reported_and_rollback_works(&mut fixture, &first).await
     })
     .await
 }
@@ -114,7 +114,7 @@ async fn low_reserve_blocks_a_restart() -> Result<()> {
         let (code, output) = run_cli(&fixture, &[0], "restart web --wait --timeout 10s").await?;
         assert!(code != 0 && output.contains("is full;"), "{code}: {output}");
         assert_eq!(fixture.pids().await?, before);
-        assert_eq!(fixture.fleet.ended(), None);
+        assert_eq!(fixture.fleet.first_exited(), None);
         Ok(())
     })
     .await

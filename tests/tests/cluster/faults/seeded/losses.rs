@@ -1,4 +1,5 @@
-//! Random losses in a small fleet. The operator runs only the commands that the CLI suggests.
+//! Random power cuts, reboots, full disks and damaged Raft logs in a small fleet. To recover, the operator runs only
+//! the commands that the CLI suggests.
 
 use anyhow::Result;
 use tests::{Rng, TestFleet, seeded, wait_for_output, with_own_mounts};
@@ -16,33 +17,33 @@ async fn following_hints_recovers_the_fleet() -> Result<()> {
 async fn run_scenario(mut rng: Rng) -> Result<()> {
     let count = rng.pick(&[1, 2, 2, 3]);
     let (fixture, mut disks) = TestFleet::with_disks(count).await?;
-    let mut site = Site::on(fixture).await?;
+    let mut fleet = Site::from_fleet(fixture).await?;
     for _ in 0..STEPS {
         let host = rng.index(count);
         match rng.index(5) {
-            0 => site.damage_logs(&Vec::from_iter(0..count))?,
+            0 => fleet.damage_logs(&Vec::from_iter(0..count))?,
             1 if count > 1 => {
-                site.power_off(host)?;
-                site.follow_hints().await?;
-                site.deploy().await?;
-                site.power_on(host)?;
+                fleet.power_off(host)?;
+                fleet.follow_hints().await?;
+                fleet.deploy().await?;
+                fleet.power_on(host)?;
             }
-            2 => site.reboot(host).await?,
+            2 => fleet.reboot(host).await?,
             3 => {
                 disks[host].fill()?;
-                wait_for_output(&site.fixture, "status", "has a full disk").await?;
-                site.run("restart --wait").await?;
-                site.record_processes().await?;
+                wait_for_output(&fleet.fixture, "status", "has a full disk").await?;
+                fleet.run("restart --wait").await?;
+                fleet.record_processes().await?;
                 disks[host].repair()?;
             }
-            _ => site.damage_logs(&[host])?,
+            _ => fleet.damage_logs(&[host])?,
         }
-        site.follow_hints().await?;
+        fleet.follow_hints().await?;
         if rng.once_in(2) {
-            site.rotate_secret().await?;
+            fleet.rotate_secret().await?;
         }
         if !rng.once_in(3) {
-            site.deploy().await?;
+            fleet.deploy().await?;
         }
     }
     Ok(())

@@ -8,12 +8,12 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use demo::releases::Recipe;
-use tests::{Rng, TestFleet, answer, poll_until, run_cli, seeded, service_pids, wait_for_output};
+use tests::{Rng, TestFleet, poll_until, query_release, run_cli, seeded, service_pids, wait_for_output};
 
 const STEPS: usize = 10;
 const FOLDERS: [&str; 3] = ["storage", "uploads", "public/media"];
-const NAMES: [&str; 2] = ["KEY", "TOKEN"];
-/// Every value repeats this, so that a part of one is found too.
+const SECRET_NAMES: [&str; 2] = ["KEY", "TOKEN"];
+/// Repeated throughout every secret value, so that a partial leak is detected too.
 const MARKER: &str = "Zq9x";
 
 #[tokio::test(flavor = "multi_thread")]
@@ -43,12 +43,13 @@ struct Upload {
     folder: &'static str,
     /// The path on disk, without links.
     path: PathBuf,
-    /// Otherwise the folder was writable, and had been persistent before.
+    /// If false, the folder was only writable at the time, but an earlier release had declared it persistent.
     is_persistent: bool,
 }
 
 impl Upload {
-    /// A mirror that has uploads is moved instead of deleted.
+    /// Whether the file still exists. The agent moves an old release's mirror instead of deleting it if the mirror
+    /// contains uploads, so this also checks the path after such a move.
     fn exists(&self) -> bool {
         let moved = || {
             let (state, rest) = self.path.to_str()?.split_once("/mirrors/web/")?;
@@ -91,7 +92,7 @@ impl User {
             counter: 0,
         };
         for host in 0..count {
-            user.grant(host).await?;
+            user.grant_secrets(host).await?;
         }
         user.stage_format(0).await?;
         user.push(0, false).await?;
@@ -101,7 +102,7 @@ impl User {
     }
 
     async fn step(&mut self) -> Result<()> {
-        let name = self.rng.pick(&NAMES);
+        let name = self.rng.pick(&SECRET_NAMES);
         let format = self.release.format;
         match self.rng.index(13) {
             0 | 1 => self.push(format, false).await,
@@ -112,11 +113,11 @@ impl User {
             }
             4 | 5 if self.previous.is_some() => self.roll_back().await,
             6 => {
-                let wrong = format!("wrong{}", self.value(name));
+                let wrong = format!("wrong{}", self.random_secret(name));
                 if self.rng.once_in(2) {
-                    return self.set(name, &wrong, " --wait", 1).await;
+                    return self.set_secret(name, &wrong, " --wait", 1).await;
                 }
-                self.set(name, &wrong, "", 0).await?;
+                self.set_secret(name, &wrong, "", 0).await?;
                 self.push(format, false).await
             }
             7 if self.secrets.remove(name).is_some() => {
@@ -125,11 +126,11 @@ impl User {
             8 => self.run("restart --wait", 0).await.map(drop),
             9 | 10 => self.change_hosts().await,
             choice => {
-                let value = self.value(name);
-                let is_overtaken = choice == 11;
-                self.set(name, &value, if is_overtaken { "" } else { " --wait" }, 0).await?;
+                let value = self.random_secret(name);
+                let is_superseded = choice == 11;
+                self.set_secret(name, &value, if is_superseded { "" } else { " --wait" }, 0).await?;
                 self.secrets.insert(name, value);
-                if is_overtaken { self.push(format, false).await } else { Ok(()) }
+                if is_superseded { self.push(format, false).await } else { Ok(()) }
             }
         }
     }
@@ -144,7 +145,7 @@ impl User {
     }
 
     /// A new value, which may be long, have many lines, or contain the current one.
-    fn value(&mut self, name: &str) -> String {
+    fn random_secret(&mut self, name: &str) -> String {
         self.counter += 1;
         let parts = |count| {
             (0..count).map(|part| format!("{MARKER}{:03}{part:04}", self.counter)).collect::<Vec<_>>()
@@ -157,7 +158,7 @@ impl User {
         }
     }
 
-    async fn set(&mut self, name: &str, value: &str, options: &str, code: i32) -> Result<()> {
+    async fn set_secret(&mut self, name: &str, value: &str, options: &str, code: i32) -> Result<()> {
         let file = self.fixture.dir().join("input.env");
         fs::write(&file, format!("{name}='{value}'"))?;
         self.run(&format!("secrets import {}{options}", file.display()), code).await.map(drop)
@@ -165,7 +166,7 @@ impl User {
 
     async fn stage_format(&mut self, format: usize) -> Result<()> {
         let value = format!("{format}:{MARKER}{MARKER}");
-        self.set("FORMAT", &value, " --stage", 0).await?;
+        self.set_secret("FORMAT", &value, " --stage", 0).await?;
         self.secrets.insert("FORMAT", value);
         Ok(())
     }
@@ -181,13 +182,13 @@ impl User {
             }
         }
         let Release { name, persistent, writable, .. } = &new;
-        let first = format!(
+        let prelude = format!(
             r#"echo "starts with $FORMAT"; echo "$KEY and $TOKEN"
             case $KEY$TOKEN in *wrong*) exit 3;; esac
             case $FORMAT in {format}:*) ;; *) exit 4;; esac
             ! {is_broken} || exit 5"#
         );
-        let source = self.fixture.release(&Recipe { first, ..Recipe::good(name) })?;
+        let source = self.fixture.release(&Recipe { prelude, ..Recipe::good(name) })?;
         let instances = self.rng.pick(&[1, 1, 2]);
         let manifest = format!(
             "version = 1\n[service.web]\ninstances = {instances}\npersistent = {persistent:?}\nwritable = {writable:?}\n"
@@ -220,13 +221,13 @@ impl User {
         Ok(())
     }
 
-    async fn grant(&mut self, host: usize) -> Result<()> {
+    async fn grant_secrets(&mut self, host: usize) -> Result<()> {
         wait_for_output(&self.fixture, "secrets list --output json", &format!("\"host\":\"h{}\"", host + 1))
             .await?;
         self.run(&format!("secrets grant h{}", host + 1), 0).await.map(drop)
     }
 
-    /// The first host is never removed, because the harness asks it.
+    /// Adds, removes, drains, admits or reboots a host. The first host is never removed, because the harness queries it.
     async fn change_hosts(&mut self) -> Result<()> {
         let host = self.rng.pick(&Vec::from_iter(self.hosts.clone()));
         match (self.drained.take(), self.rng.index(3)) {
@@ -240,7 +241,7 @@ impl User {
             (None, 0) if self.hosts.len() < 4 => {
                 let new = self.fixture.fleet.add()?;
                 self.fixture.fleet.start(new)?;
-                self.grant(new).await?;
+                self.grant_secrets(new).await?;
                 self.hosts.insert(new);
             }
             (None, 1) if host != 0 => {
@@ -252,8 +253,8 @@ impl User {
                 self.fixture.reboot(host)?;
             }
         }
-        // No command has waited for a new or rebooted host to be ready.
-        for host in self.serving() {
+        // Wait here, because none of the commands above waits for a new or rebooted host to be ready.
+        for host in self.serving_hosts() {
             let is_ready = async || {
                 self.check_process(host).await.ok()?;
                 let (code, _) = run_cli(&self.fixture, &[host], "status").await.ok()?;
@@ -264,12 +265,12 @@ impl User {
         Ok(())
     }
 
-    fn serving(&self) -> Vec<usize> {
+    fn serving_hosts(&self) -> Vec<usize> {
         self.hosts.iter().copied().filter(|host| self.drained != Some(*host)).collect()
     }
 
     async fn check(&mut self) -> Result<()> {
-        for host in self.serving() {
+        for host in self.serving_hosts() {
             let root = self.check_process(host).await?;
             self.check_and_upload(host, &root)?;
         }
@@ -286,16 +287,17 @@ impl User {
         Ok(())
     }
 
-    /// Returns the service's working directory.
+    /// Checks that the host's service runs the expected release with the expected secrets. Returns its working
+    /// directory.
     async fn check_process(&self, host: usize) -> Result<PathBuf> {
         let agent = &self.fixture.fleet.agents[host];
-        let response = answer(agent.address.ip()).await?;
+        let response = query_release(agent.address.ip()).await?;
         let mut root = None;
         for pid in service_pids(agent) {
             let directory = root.insert(fs::read_link(format!("/proc/{pid}/cwd"))?);
             ensure!(
                 fs::read_to_string(directory.join("NAME"))?.trim() == self.release.name,
-                "another release runs"
+                "the wrong release is running"
             );
             ensure!(
                 response.contains(&*directory.file_name().context("missing id")?.to_string_lossy()),
@@ -304,9 +306,13 @@ impl User {
             let variables = fs::read_to_string(format!("/proc/{pid}/environ"))?;
             let variables: BTreeMap<&str, &str> =
                 variables.split('\0').filter_map(|it| it.split_once('=')).collect();
-            for name in NAMES.into_iter().chain(["FORMAT"]) {
+            for name in SECRET_NAMES.into_iter().chain(["FORMAT"]) {
                 let expected = self.secrets.get(name).map(String::as_str);
-                ensure!(variables.get(name).copied() == expected, "{} has another {name}", agent.host);
+                ensure!(
+                    variables.get(name).copied() == expected,
+                    "{} has the wrong value for {name}",
+                    agent.host
+                );
             }
         }
         root.context("missing process")

@@ -16,11 +16,11 @@ use serde_json::Value;
 use tests::poll_until;
 use tokio::{net::TcpSocket, time::Instant};
 
-/// Appears in both the URL and the secret.
+/// Appears in both the URL and the secret, so that one search detects a leak of either.
 const MARKER: &str = "hush";
 
 #[derive(Debug, Clone)]
-pub(crate) struct Received {
+pub(crate) struct ReceivedRequest {
     pub(crate) at: Instant,
     pub(crate) text: String,
     pub(crate) json: Value,
@@ -32,10 +32,10 @@ pub(crate) struct Receiver {
     socket: Option<TcpSocket>,
     address: SocketAddr,
     pub(crate) files: tempfile::TempDir,
-    received: Arc<Mutex<Vec<Received>>>,
+    received: Arc<Mutex<Vec<ReceivedRequest>>>,
 }
 
-impl Received {
+impl ReceivedRequest {
     pub(crate) fn assert_signed(&self) {
         let [id, time, signature] = ["id", "timestamp", "signature"]
             .map(|it| self.headers[format!("webhook-{it}")].to_str().unwrap());
@@ -47,7 +47,7 @@ impl Received {
 }
 
 impl Receiver {
-    pub(crate) fn down() -> Result<Self> {
+    pub(crate) fn unstarted() -> Result<Self> {
         let socket = TcpSocket::new_v4()?;
         let files = tempfile::tempdir()?;
         socket.bind("127.0.0.1:0".parse()?)?;
@@ -57,17 +57,17 @@ impl Receiver {
         Ok(Self { socket: Some(socket), address, files, received: Arc::default() })
     }
 
-    pub(crate) fn up(answer: fn(usize, &str) -> Option<u16>) -> Result<Self> {
-        let mut receiver = Self::down()?;
-        receiver.start(answer)?;
+    pub(crate) fn spawn(respond: fn(usize, &str) -> Option<u16>) -> Result<Self> {
+        let mut receiver = Self::unstarted()?;
+        receiver.start(respond)?;
         Ok(receiver)
     }
 
-    /// `answer` gets a request's number, from 1, and its body. `None` leaves it unanswered.
-    pub(crate) fn start(&mut self, answer: fn(usize, &str) -> Option<u16>) -> Result<()> {
+    /// `respond` maps a request's number, from 1, and its body to an HTTP status. `None` leaves it unanswered.
+    pub(crate) fn start(&mut self, respond: fn(usize, &str) -> Option<u16>) -> Result<()> {
         let listener = self.socket.take().context("the receiver is already running")?.listen(16)?;
         let received = self.received.clone();
-        let service = service_fn(move |request| handle(request, received.clone(), answer));
+        let service = service_fn(move |request| handle(request, received.clone(), respond));
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), service.clone()));
@@ -76,37 +76,37 @@ impl Receiver {
         Ok(())
     }
 
-    pub(crate) fn slack(&self, name: &str) -> String {
+    pub(crate) fn slack_config(&self, name: &str) -> String {
         format!(
             "[notify.{name}]\nformat = 'slack'\nafter = '1s'\nurl_file = {:?}\n",
             self.files.path().join("url")
         )
     }
 
-    pub(crate) fn webhook(&self, name: &str) -> String {
+    pub(crate) fn webhook_config(&self, name: &str) -> String {
         format!(
             "{}secret_file = {:?}\n",
-            self.slack(name).replace("'slack'", "'webhook'"),
+            self.slack_config(name).replace("'slack'", "'webhook'"),
             self.files.path().join("secret")
         )
     }
 
-    pub(crate) fn all(&self) -> Vec<Received> {
+    pub(crate) fn requests(&self) -> Vec<ReceivedRequest> {
         self.received.lock().unwrap().clone()
     }
 
     /// The bodies without repeated deliveries.
-    pub(crate) fn distinct(&self) -> Vec<Value> {
-        let mut bodies: Vec<_> = self.all().into_iter().map(|it| it.json).collect();
+    pub(crate) fn distinct_bodies(&self) -> Vec<Value> {
+        let mut bodies: Vec<_> = self.requests().into_iter().map(|it| it.json).collect();
         bodies.dedup();
         bodies
     }
 
-    pub(crate) async fn wait_for_message(&self, expected: &str) -> Result<Received> {
-        let found = async || self.all().into_iter().find(|it| it.text.contains(expected));
+    pub(crate) async fn wait_for_message(&self, expected: &str) -> Result<ReceivedRequest> {
+        let found = async || self.requests().into_iter().find(|it| it.text.contains(expected));
         poll_until(&format!("a message says {expected:?}"), found)
             .await
-            .with_context(|| format!("{:#?}", self.distinct()))
+            .with_context(|| format!("{:#?}", self.distinct_bodies()))
     }
 
     pub(crate) fn assert_not_revealed(&self, text: &str) {
@@ -116,16 +116,21 @@ impl Receiver {
 
 async fn handle(
     request: Request<Incoming>,
-    received: Arc<Mutex<Vec<Received>>>,
-    answer: fn(usize, &str) -> Option<u16>,
+    received: Arc<Mutex<Vec<ReceivedRequest>>>,
+    respond: fn(usize, &str) -> Option<u16>,
 ) -> Result<Response<String>> {
     let (head, body) = request.into_parts();
     let text = String::from_utf8(body.collect().await?.to_bytes().to_vec())?;
     let status = {
         let json = serde_json::from_str(&text)?;
-        let mut all = received.lock().unwrap();
-        all.push(Received { at: Instant::now(), text: text.clone(), json, headers: head.headers });
-        answer(all.len(), &text)
+        let mut requests = received.lock().unwrap();
+        requests.push(ReceivedRequest {
+            at: Instant::now(),
+            text: text.clone(),
+            json,
+            headers: head.headers,
+        });
+        respond(requests.len(), &text)
     };
     let response = match status {
         None => std::future::pending().await,

@@ -1,4 +1,5 @@
-//! A site with a secret, a migration and a persistent file, and an operator who follows the hints.
+//! A fleet whose service has a secret, a migration and a persistent file. The fixture also acts as an operator who
+//! follows hints: the commands that `status` and the agents' error messages suggest.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,7 +10,7 @@ use std::{
 
 use anyhow::{Context, Result, bail, ensure};
 use demo::releases::Recipe;
-use tests::{TestFleet, poll_until, run_cli, run_ok, service_pid, show, wait_for_output, web};
+use tests::{TestFleet, cluster_show, poll_until, run_cli, run_ok, service_pid, wait_for_output, web};
 
 pub(crate) struct Site {
     pub(crate) fixture: TestFleet,
@@ -23,10 +24,10 @@ pub(crate) struct Site {
 
 impl Site {
     pub(crate) async fn start(hosts: usize) -> Result<Self> {
-        Self::on(TestFleet::formed(hosts).await?).await
+        Self::from_fleet(TestFleet::formed(hosts).await?).await
     }
 
-    pub(crate) async fn on(fixture: TestFleet) -> Result<Self> {
+    pub(crate) async fn from_fleet(fixture: TestFleet) -> Result<Self> {
         wait_for_output(&fixture, "secrets list", "web has no secrets").await?;
         fixture.set_policy("max_unavailable = 2").await?;
         let powered_on = (0..fixture.fleet.agents.len()).collect();
@@ -64,16 +65,16 @@ impl Site {
 
     pub(crate) async fn deploy(&mut self) -> Result<()> {
         self.releases += 1;
-        let first = "echo listening; test -n \"$PASSWORD\" || exit 3".into();
+        let prelude = "echo listening; test -n \"$PASSWORD\" || exit 3".into();
         let source =
-            self.fixture.release(&Recipe { first, ..Recipe::good(&format!("v{}", self.releases)) })?;
+            self.fixture.release(&Recipe { prelude, ..Recipe::good(&format!("v{}", self.releases)) })?;
         let manifest = "version = 1\n[service.web]\npersistent = [\"storage\"]\n";
         fs::write(Path::new(&source).join("deployinator.toml"), manifest)?;
         self.run(&format!("push {source} --wait")).await?;
         self.record_processes().await
     }
 
-    /// Also waits until the last rollout has reached the disk of every host.
+    /// Records the service's pid on each running host, and waits until each has saved the last rollout to disk.
     pub(crate) async fn record_processes(&mut self) -> Result<()> {
         for host in self.agents() {
             let agent = &self.fixture.fleet.agents[host];
@@ -88,7 +89,7 @@ impl Site {
     ) -> Result<()> {
         for host in self.agents() {
             let read = async || {
-                let file = fs::read(self.state(host).join("checkpoints.json")).ok()?;
+                let file = fs::read(self.state_dir(host).join("checkpoints.json")).ok()?;
                 let saved: serde_json::Value = serde_json::from_slice(&file).ok()?;
                 is_saved(&saved["services"]["web"]["summary"]).then_some(())
             };
@@ -97,7 +98,7 @@ impl Site {
         Ok(())
     }
 
-    pub(super) fn state(&self, host: usize) -> PathBuf {
+    pub(super) fn state_dir(&self, host: usize) -> PathBuf {
         self.fixture.fleet.agents[host].state.clone()
     }
 
@@ -124,7 +125,7 @@ impl Site {
         for &host in hosts {
             eprintln!("damage the log of h{}", host + 1);
             self.fixture.fleet.kill(host)?;
-            for entry in fs::read_dir(self.state(host).join("raft"))? {
+            for entry in fs::read_dir(self.state_dir(host).join("raft"))? {
                 let path = entry?.path();
                 fs::write(if path.is_dir() { path.join("raft.redb") } else { path }, "damaged")?;
             }
@@ -135,7 +136,8 @@ impl Site {
     /// Runs the suggested commands until the fleet is healthy, and checks that nothing was stopped or lost.
     pub(crate) async fn follow_hints(&mut self) -> Result<()> {
         let mut problem = String::new();
-        let is_healthy = async || self.take_step().await.map_err(|error| problem = format!("{error:#}")).ok();
+        let is_healthy =
+            async || self.follow_next_hint().await.map_err(|error| problem = format!("{error:#}")).ok();
         let waited = poll_until("the hints lead to a healthy fleet", is_healthy).await;
         waited.context(problem)?;
         for host in self.agents() {
@@ -143,14 +145,14 @@ impl Site {
             ensure!(*self.pids.entry(host).or_insert(pid) == pid, "the service of host {host} was restarted");
             ensure!(
                 self.variable(host, "PASSWORD")?.as_ref() == Some(&self.password),
-                "host {host} has another secret"
+                "host {host} has the wrong secret"
             );
             ensure!(self.stored_values(host)?.contains(&self.password), "host {host} has deleted the secret");
             ensure!(fs::exists(format!("/proc/{pid}/cwd/storage/upload"))?, "host {host} has lost its file");
         }
         for release in 1..=self.releases {
             ensure!(
-                self.fixture.migrations_of(&format!("v{release}")) == 1,
+                self.fixture.migration_count(&format!("v{release}")) == 1,
                 "v{release} did not migrate once"
             );
         }
@@ -164,32 +166,32 @@ impl Site {
     }
 
     pub(super) fn stored_values(&self, host: usize) -> Result<String> {
-        Ok(fs::read_to_string(self.state(host).join("services/web/secrets/values.json"))?)
+        Ok(fs::read_to_string(self.state_dir(host).join("services/web/secrets/values.json"))?)
     }
 
-    /// Follows one hint. Succeeds only if none was needed.
-    async fn take_step(&mut self) -> Result<()> {
+    /// Runs the next suggested command, if any. Returns `Ok` only if the fleet is healthy and `status` suggests no fix.
+    async fn follow_next_hint(&mut self) -> Result<()> {
         for host in self.agents() {
-            if self.fixture.fleet.take_ended(host).is_some() {
+            if self.fixture.fleet.take_exit_status(host).is_some() {
                 self.follow_agent_hint(host)?;
             }
         }
-        // The first advice is always to start the agents.
+        // Require an answer from every agent first, because the first hint is always to start the agents.
         for host in self.agents() {
-            show(&self.fixture, host).await?;
+            cluster_show(&self.fixture, host).await?;
         }
-        let (code, screen) = run_cli(&self.fixture, &self.agents(), "status --check").await?;
-        for line in screen.lines() {
-            // The operator has no backup, and reading changes nothing.
+        let (code, status_output) = run_cli(&self.fixture, &self.agents(), "status --check").await?;
+        for line in status_output.lines() {
+            // Skip hints that need a backup, which this operator lacks, and read-only commands.
             let is_action =
                 |it: &&str| !it.contains("--from") && !it.starts_with("logs") && !it.contains(" show");
             let Some(command) = hint(line, "deployinator").filter(is_action) else { continue };
             let hosts = line.split(": ").nth(1).unwrap_or_default().replace(',', "");
             self.follow_hint(command.replace("HOST", &hosts)).await?;
-            bail!("{screen}");
+            bail!("{status_output}");
         }
-        ensure!(code == 0, "{screen}");
-        self.check_settled().await.context(screen)
+        ensure!(code == 0, "{status_output}");
+        self.check_settled().await.context(status_output)
     }
 
     async fn follow_hint(&self, mut command: String) -> Result<()> {
@@ -212,10 +214,11 @@ impl Site {
         self.fixture.fleet.start(host)
     }
 
-    /// Fails unless exactly the running hosts serve the completed release, and have its secrets and the log.
+    /// Fails unless the service's hosts are exactly the running hosts, each serves the completed release, and all have
+    /// joined the current cluster.
     async fn check_settled(&self) -> Result<()> {
         let first = self.agents()[0];
-        let cluster = show(&self.fixture, first).await?;
+        let cluster = cluster_show(&self.fixture, first).await?;
         ensure!(!cluster.stale, "there is no leader");
         let status = self.fixture.fleet.status_of(first).await?;
         let service = web(&status).context("web is not declared")?;
@@ -229,22 +232,22 @@ impl Site {
                 host.host
             );
             ensure!(host.availability() == api::v1::Availability::In, "{} is out of service", host.host);
-            let saved = fs::read_to_string(self.state(number).join("checkpoints.json"))?;
+            let saved = fs::read_to_string(self.state_dir(number).join("checkpoints.json"))?;
             ensure!(saved.contains(&cluster.cluster), "{} is in another cluster", host.host);
         }
         let members = cluster.voters.iter().chain(&cluster.learners);
         ensure!(members.clone().count() == self.powered_on.len().min(3), "the members are changing");
         for member in members {
             let identity =
-                fs::read_to_string(self.state(self.fixture.number(&member.host)?).join("identity.json"))?;
-            let (_, state) = member.node.rsplit_once('.').context("missing node id")?;
-            ensure!(identity.replace('-', "").contains(state), "{} has not enrolled again", member.host);
+                fs::read_to_string(self.state_dir(self.fixture.number(&member.host)?).join("identity.json"))?;
+            let (_, state_id) = member.node.rsplit_once('.').context("missing node id")?;
+            ensure!(identity.replace('-', "").contains(state_id), "{} has not enrolled again", member.host);
         }
         Ok(())
     }
 }
 
-/// The arguments of the first command of `program` that a line quotes.
+/// Finds the first `program` command in backticks in `line`, and returns its arguments.
 fn hint<'a>(line: &'a str, program: &str) -> Option<&'a str> {
     line.split('`').skip(1).step_by(2).find_map(|quoted| quoted.strip_prefix(program)?.strip_prefix(' '))
 }

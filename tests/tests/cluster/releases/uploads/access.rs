@@ -3,10 +3,10 @@
 use anyhow::Result;
 use api::v1::{self, transfer_client::TransferClient};
 use demo::trust;
-use tests::{AgentCommand, TestFleet, exit_of, expect_exit, run_ok};
+use tests::{AgentCommand, TestFleet, exit_code_of, expect_exit, run_ok};
 use tonic::{Code, transport::Endpoint};
 
-use super::{UPLOADS_ONLY, has, last_pushed, release, started};
+use super::{UPLOADS_ONLY, has_release, last_pushed, release, start_fleet};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
@@ -14,7 +14,7 @@ async fn upload_is_hidden_from_other_services() -> Result<()> {
     let fixture = TestFleet::headless(2, "[people.bob]\nrole = 'deployer'\nservices = ['api']\n")?;
     AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[0].config)
         .replace("[service.web]", &format!("[service.api]\n[service.web]\n{UPLOADS_ONLY}"))?;
-    let fixture = started(fixture).await?;
+    let fixture = start_fleet(fixture).await?;
     AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[1].config)
         .replace("[service.web]", "[service.api]")?;
     fixture.fleet.signal(1, rustix::process::Signal::HUP)?;
@@ -23,7 +23,7 @@ async fn upload_is_hidden_from_other_services() -> Result<()> {
     let root = release(&fixture, "release-1", 1)?;
     let output = run_ok(&fixture, &[1], &format!("push {root} --service web --wait")).await?;
     let web = last_pushed(&fixture, 0).await?;
-    assert!(output.contains("files to h1") && !has(&fixture, 1, &web.id), "{output}");
+    assert!(output.contains("files to h1") && !has_release(&fixture, 1, &web.id), "{output}");
 
     let folder = fixture.dir().join("bob");
     trust::person("bob", &folder)?;
@@ -56,6 +56,6 @@ async fn upload_is_hidden_from_other_services() -> Result<()> {
         assert_eq!(refused.code(), Code::PermissionDenied, "{refused:?}");
     }
     let huge = v1::UploadRequest { release: "dir-1".into(), sha256: vec![0; 32], bytes: u64::MAX, ..chunk };
-    assert_eq!(exit_of(&tests::client(address).await?.upload(huge).await.unwrap_err()), Some(5));
+    assert_eq!(exit_code_of(&tests::client(address).await?.upload(huge).await.unwrap_err()), Some(5));
     Ok(())
 }

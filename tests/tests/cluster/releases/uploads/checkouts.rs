@@ -9,16 +9,16 @@ use std::{
 use anyhow::Result;
 use tests::{TestFleet, expect_exit, run_ok};
 
-use super::{fleet, last_pushed, release, started};
+use super::{last_pushed, release, start_fleet, upload_only_fleet};
 
-async fn staged(fixture: &TestFleet, host: usize, path: &str) -> Result<PathBuf> {
+async fn staged_path(fixture: &TestFleet, host: usize, path: &str) -> Result<PathBuf> {
     Ok(fixture.fleet.agents[host].state.join("releases").join(last_pushed(fixture, 0).await?.id).join(path))
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn excluded_files_are_not_uploaded() -> Result<()> {
-    let fixture = started(TestFleet::new(2).await?).await?;
+    let fixture = start_fleet(TestFleet::new(2).await?).await?;
     let root = release(&fixture, "release-1", 0)?;
     fs::create_dir(format!("{root}/.git"))?;
     fs::write(format!("{root}/.env"), "KEY=secret")?;
@@ -30,7 +30,7 @@ async fn excluded_files_are_not_uploaded() -> Result<()> {
     run_ok(&fixture, &[0], &format!("push {root} --exclude .env --wait")).await?;
     for host in 0..2 {
         for (path, exists) in [("bin/serve", true), (".env", false), (".git", false)] {
-            assert_eq!(staged(&fixture, host, path).await?.exists(), exists, "{path}");
+            assert_eq!(staged_path(&fixture, host, path).await?.exists(), exists, "{path}");
         }
     }
     Ok(())
@@ -39,10 +39,10 @@ async fn excluded_files_are_not_uploaded() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn exclusions_require_uploads() -> Result<()> {
-    let fixture = started(TestFleet::with_service_config(1, "sources = ['/']\n").await?).await?;
+    let fixture = start_fleet(TestFleet::with_service_config(1, "sources = ['/']\n").await?).await?;
     let root = release(&fixture, "release-1", 0)?;
     expect_exit(&fixture, &[], 0, &format!("push {root} --exclude data"), (5, "needs an upload")).await?;
-    // The hosts' copy may have a file that this one lacks.
+    // A pattern that matches no local file is refused too, because it could match in the hosts' copy of the directory.
     fs::write(format!("{root}/.deployinatorignore"), "missing")?;
     expect_exit(&fixture, &[], 0, &format!("push {root} --no-upload"), (5, "hosts copy them all")).await?;
     assert_eq!(fixture.history_at(0).await?, []);
@@ -52,7 +52,7 @@ async fn exclusions_require_uploads() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn permission_only_change_gets_advice() -> Result<()> {
-    for fixture in [fleet(1).await?, started(TestFleet::new(1).await?).await?] {
+    for fixture in [upload_only_fleet(1).await?, start_fleet(TestFleet::new(1).await?).await?] {
         let root = release(&fixture, "release-1", 0)?;
         let push = format!("push {root} --wait");
         fs::set_permissions(format!("{root}/data"), Permissions::from_mode(0o644))?;
@@ -61,7 +61,10 @@ async fn permission_only_change_gets_advice() -> Result<()> {
         expect_exit(&fixture, &[], 0, &push, (0, "keep their permissions for data.")).await?;
         fs::write(format!("{root}/another"), "")?;
         run_ok(&fixture, &[0], &push).await?;
-        assert_eq!(fs::metadata(staged(&fixture, 0, "data").await?)?.permissions().mode() & 0o777, 0o400);
+        assert_eq!(
+            fs::metadata(staged_path(&fixture, 0, "data").await?)?.permissions().mode() & 0o777,
+            0o400
+        );
     }
     Ok(())
 }
@@ -69,13 +72,13 @@ async fn permission_only_change_gets_advice() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn push_and_dry_run_report_the_schema() -> Result<()> {
-    let fixture = fleet(1).await?;
+    let fixture = upload_only_fleet(1).await?;
     let root = release(&fixture, "release-1", 0)?;
     let preview = format!("push {root} --dry-run");
     let file = format!("{root}/deployinator.toml");
     fs::write(&file, "[Schema]\ngeneration = 1\ntolerates = 0\n")?;
-    for words in ["[Schema] is ignored", "none declared"] {
-        expect_exit(&fixture, &[], 0, &preview, (0, words)).await?;
+    for expected in ["[Schema] is ignored", "none declared"] {
+        expect_exit(&fixture, &[], 0, &preview, (0, expected)).await?;
     }
     fs::write(&file, "[schema]\ngeneration = 1\ntolerates = 0\n")?;
     for command in [preview, format!("push {root}")] {

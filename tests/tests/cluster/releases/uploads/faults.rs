@@ -14,7 +14,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::{UPLOADS_ONLY, fleet, has, last_pushed, release, started};
+use super::{UPLOADS_ONLY, has_release, last_pushed, release, start_fleet, upload_only_fleet};
 
 /// Forwards one connection to `agent`, and cuts it after the client has sent `limit` bytes.
 pub(super) async fn forward(listener: &TcpListener, agent: SocketAddr, limit: u64) -> Result<()> {
@@ -45,7 +45,7 @@ async fn wait_for_success(push: Child) -> Result<String> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn upload_resumes_after_disconnect_and_on_rerun() -> Result<()> {
-    let fixture = fleet(1).await?;
+    let fixture = upload_only_fleet(1).await?;
     let root = release(&fixture, "release-1", 6)?;
     let proxy = TcpListener::bind("127.0.0.1:0").await?;
     let mut first = push(&fixture, &root, &[proxy.local_addr()?])?;
@@ -64,7 +64,7 @@ async fn upload_resumes_after_disconnect_and_on_rerun() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn upload_fails_over_when_its_host_dies() -> Result<()> {
-    let mut fixture = fleet(3).await?;
+    let mut fixture = upload_only_fleet(3).await?;
     let root = release(&fixture, "release-1", 30)?;
     let proxy = TcpListener::bind("127.0.0.1:0").await?;
     let push = push(&fixture, &root, &[proxy.local_addr()?, fixture.fleet.agents[1].address])?;
@@ -73,7 +73,10 @@ async fn upload_fails_over_when_its_host_dies() -> Result<()> {
     drop(proxy);
     let text = wait_for_success(push).await?;
     let id = last_pushed(&fixture, 1).await?.id;
-    assert!(text.contains("files to h2") && has(&fixture, 1, &id) && has(&fixture, 2, &id), "{text}");
+    assert!(
+        text.contains("files to h2") && has_release(&fixture, 1, &id) && has_release(&fixture, 2, &id),
+        "{text}"
+    );
     Ok(())
 }
 
@@ -82,8 +85,8 @@ async fn upload_fails_over_when_its_host_dies() -> Result<()> {
 async fn upload_handles_full_disks_and_a_lost_copy() -> Result<()> {
     with_own_mounts(async || {
         let fixture = TestFleet::with_service_config(3, UPLOADS_ONLY).await?;
-        let mut disks: Vec<Disk> = fixture.fleet.agents.iter().map(Disk::of).collect::<Result<_>>()?;
-        let mut fixture = started(fixture).await?;
+        let mut disks: Vec<Disk> = fixture.fleet.agents.iter().map(Disk::mount_for).collect::<Result<_>>()?;
+        let mut fixture = start_fleet(fixture).await?;
         let root = release(&fixture, "release-1", 1)?;
         disks[1..].iter().try_for_each(|disk| disk.fill_leaving(30 << 20))?;
         expect_exit(
@@ -109,11 +112,16 @@ async fn upload_handles_full_disks_and_a_lost_copy() -> Result<()> {
         .await?;
         let id = last_pushed(&fixture, 1).await?.id;
         wait_for_output(&fixture, "status", "of free space").await?;
-        assert!(push.try_wait()?.is_none(), "one copy is not enough");
+        assert!(push.try_wait()?.is_none(), "the push should wait for a second copy");
         fixture.fleet.kill(0)?;
         disks[1..].iter_mut().try_for_each(Disk::repair)?;
         let text = wait_for_success(push).await?;
-        assert!(text.contains("uploading again") && has(&fixture, 1, &id) && has(&fixture, 2, &id), "{text}");
+        assert!(
+            text.contains("uploading again")
+                && has_release(&fixture, 1, &id)
+                && has_release(&fixture, 2, &id),
+            "{text}"
+        );
         Ok(())
     })
     .await
@@ -122,14 +130,14 @@ async fn upload_handles_full_disks_and_a_lost_copy() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn upload_waiting_for_the_balancer_survives_a_restart() -> Result<()> {
-    let mut fixture = fleet(1).await?;
+    let mut fixture = upload_only_fleet(1).await?;
     let set_faults = |fixture: &TestFleet, faults| fixture.balancer.as_ref().unwrap().set_faults(faults);
     set_faults(&fixture, Faults { refuse_calls: u32::MAX, ..Faults::default() });
     run_ok(&fixture, &[0], &format!("push {}", release(&fixture, "release-1", 0)?)).await?;
     wait_for_output(&fixture, "status web", "the balancer cannot be used").await?;
 
     fixture.fleet.stop(0).await?;
-    // Another error shows that the new agent has checked the balancer itself.
+    // Switch to a different fault, so that a second event proves that the restarted agent has checked the balancer.
     set_faults(&fixture, Faults { throttle_calls: u32::MAX, ..Faults::default() });
     fixture.fleet.start(0)?;
     poll_until("the release still waits", async || {
@@ -137,9 +145,9 @@ async fn upload_waiting_for_the_balancer_survives_a_restart() -> Result<()> {
         (events.matches("the balancer cannot be used").count() >= 2).then_some(())
     })
     .await?;
-    assert_eq!(fixture.migrations_of("release-1"), 0);
+    assert_eq!(fixture.migration_count("release-1"), 0);
 
     set_faults(&fixture, Faults::default());
     let pushed = last_pushed(&fixture, 0).await?;
-    fixture.all_on(&pushed.id).await.map(drop)
+    fixture.wait_until_all_serve(&pushed.id).await.map(drop)
 }

@@ -1,4 +1,4 @@
-//! Hosts fetch an upload while it is still running.
+//! Other hosts start to fetch a release while the client is still uploading it.
 
 use std::fs;
 
@@ -10,18 +10,18 @@ use tokio::net::TcpListener;
 use super::{
     UPLOADS_ONLY,
     faults::{forward, push},
-    fleet, has, last_pushed, received, release, started,
+    has_release, last_pushed, received_sizes, release, start_fleet, upload_only_fleet,
 };
 
-/// The size of an agent's transfers, which are files without a name.
-fn spooled(fixture: &TestFleet, host: usize) -> Result<u64> {
+/// The total size of an agent's partial transfers, which it keeps in open, unlinked files.
+fn spooled_bytes(fixture: &TestFleet, host: usize) -> Result<u64> {
     let open = fs::read_dir(format!("/proc/{}/fd", fixture.fleet.pid(host)?.as_raw_nonzero()))?.flatten();
     let unnamed = open
         .filter(|fd| fs::read_link(fd.path()).is_ok_and(|it| it.to_string_lossy().ends_with("(deleted)")));
-    Ok(unnamed.filter_map(|fd| fs::metadata(fd.path()).ok()).map(|found| found.len()).sum())
+    Ok(unnamed.filter_map(|fd| fs::metadata(fd.path()).ok()).map(|metadata| metadata.len()).sum())
 }
 
-/// Starts to push to the first host, and ends the command after half of the upload.
+/// Starts a push to the first host, and kills the CLI halfway through the upload.
 async fn upload_half(fixture: &TestFleet, root: &str) -> Result<()> {
     let proxy = TcpListener::bind("127.0.0.1:0").await?;
     let mut command = push(fixture, root, &[proxy.local_addr()?])?;
@@ -29,10 +29,12 @@ async fn upload_half(fixture: &TestFleet, root: &str) -> Result<()> {
     Ok(command.kill().await?)
 }
 
-async fn has_pieces(fixture: &TestFleet, host: usize) -> Result<()> {
-    poll_until("the host has pieces", async || spooled(fixture, host).ok().filter(|bytes| *bytes > 1_000_000))
-        .await
-        .map(drop)
+async fn wait_for_partial_download(fixture: &TestFleet, host: usize) -> Result<()> {
+    poll_until("the host has pieces", async || {
+        spooled_bytes(fixture, host).ok().filter(|bytes| *bytes > 1_000_000)
+    })
+    .await
+    .map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -43,7 +45,7 @@ async fn only_eligible_hosts_prefetch_and_only_once() -> Result<()> {
         AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[host].config)
     };
     daemon(&fixture, 2).replace(UPLOADS_ONLY, "sources = ['/srv/releases/']\n")?;
-    let fixture = started(fixture).await?;
+    let fixture = start_fleet(fixture).await?;
     daemon(&fixture, 3).replace("[service.web]", "[service.api]")?;
     fixture.fleet.signal(3, rustix::process::Signal::HUP)?;
     fixture
@@ -51,22 +53,22 @@ async fn only_eligible_hosts_prefetch_and_only_once() -> Result<()> {
         .await?;
     let root = release(&fixture, "release-1", 6)?;
     upload_half(&fixture, &root).await?;
-    has_pieces(&fixture, 1).await?;
+    wait_for_partial_download(&fixture, 1).await?;
     let log = fs::read_to_string(&fixture.fleet.agents[0].log)?;
     let source = log.split('"').find(|word| word.starts_with("upload://")).context("missing audit line")?;
     let push_unfinished =
         v1::PushRequest { service: "web".into(), source: source.into(), ..Default::default() };
     let mut client = tests::client(fixture.fleet.agents[0].address).await?;
-    let request = v1::PushRequest { by: tests::by("test"), ..push_unfinished };
+    let request = v1::PushRequest { by: tests::test_operator("test"), ..push_unfinished };
     let refused = client.push(request).await.unwrap_err().to_string();
     assert!(refused.contains("was not uploaded"), "{refused}");
 
     let _resumed = push(&fixture, &root, &[fixture.fleet.agents[0].address])?;
     let id = poll_until("the push is recorded", async || last_pushed(&fixture, 0).await.ok()).await?.id;
-    poll_until("the second host has staged it", async || has(&fixture, 1, &id).then_some(())).await?;
-    assert_eq!(received(&fixture, 1)?.len(), 1);
+    poll_until("the second host has staged it", async || has_release(&fixture, 1, &id).then_some(())).await?;
+    assert_eq!(received_sizes(&fixture, 1)?.len(), 1);
     for host in [2, 3] {
-        assert_eq!((spooled(&fixture, host)?, received(&fixture, host)?), (0, vec![]));
+        assert_eq!((spooled_bytes(&fixture, host)?, received_sizes(&fixture, host)?), (0, vec![]));
     }
     Ok(())
 }
@@ -74,10 +76,10 @@ async fn only_eligible_hosts_prefetch_and_only_once() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn abandoned_upload_does_not_block_another() -> Result<()> {
-    let fixture = fleet(3).await?;
+    let fixture = upload_only_fleet(3).await?;
     let root = release(&fixture, "release-1", 6)?;
     upload_half(&fixture, &root).await?;
-    has_pieces(&fixture, 2).await?;
+    wait_for_partial_download(&fixture, 2).await?;
     expect_exit(&fixture, &[], 1, &format!("push {root} --wait"), (0, "files to h2")).await?;
     for agent in &fixture.fleet.agents {
         let log = fs::read_to_string(&agent.log)?;
@@ -89,12 +91,12 @@ async fn abandoned_upload_does_not_block_another() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn dry_run_upload_is_not_replicated() -> Result<()> {
-    let fixture = fleet(2).await?;
+    let fixture = upload_only_fleet(2).await?;
     run_ok(&fixture, &[0], &format!("push {} --dry-run", release(&fixture, "release-1", 6)?)).await?;
     run_ok(&fixture, &[0], &format!("push {} --wait", release(&fixture, "release-2", 1)?)).await?;
-    let sizes = received(&fixture, 1)?;
+    let sizes = received_sizes(&fixture, 1)?;
     assert!(
-        matches!(sizes[..], [bytes] if bytes < 2_000_000) && spooled(&fixture, 1)? < 2_000_000,
+        matches!(sizes[..], [bytes] if bytes < 2_000_000) && spooled_bytes(&fixture, 1)? < 2_000_000,
         "{sizes:?}"
     );
     Ok(())

@@ -5,7 +5,7 @@ use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
 use anyhow::Result;
 use tests::{poll_until, run_ok};
 
-use super::{fleet, has, last_pushed, release};
+use super::{has_release, last_pushed, release, upload_only_fleet};
 
 fn damage(file: &Path) -> Result<()> {
     fs::set_permissions(file, fs::Permissions::from_mode(0o600))?;
@@ -15,7 +15,7 @@ fn damage(file: &Path) -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn repeated_push_repairs_damaged_and_missing_copies() -> Result<()> {
-    let fixture = fleet(2).await?;
+    let fixture = upload_only_fleet(2).await?;
     let root = release(&fixture, "release-1", 1)?;
     run_ok(&fixture, &[0], &format!("push {root} --wait")).await?;
     let id = last_pushed(&fixture, 0).await?.id;
@@ -27,7 +27,7 @@ async fn repeated_push_repairs_damaged_and_missing_copies() -> Result<()> {
     fs::rename(second.join(&id), second.join(".tmp-lost"))?;
 
     run_ok(&fixture, &[0], &format!("push {root}")).await?;
-    assert!(has(&fixture, 1, &id));
+    assert!(has_release(&fixture, 1, &id));
     run_ok(&fixture, &[0], "restart --wait").await?;
     assert!(fs::read(first.join(&id).join("data"))? == fs::read(format!("{root}/data"))?);
     Ok(())

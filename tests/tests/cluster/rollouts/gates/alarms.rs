@@ -8,13 +8,14 @@ use anyhow::Result;
 use demo::releases::Recipe;
 use rustix::process::Signal;
 use tests::{
-    AgentCommand, TestFleet, alarm_is_unknown, poll_until, push_with_policy, run_cli, run_ok, wait_for_output,
+    AgentCommand, TestFleet, poll_until, push_with_policy, run_cli, run_ok, wait_for_output,
+    wait_for_unknown_alarm,
 };
 
 use self::server::Server;
 
 /// A fleet with these lines in `[alarms]`. `DIR` stands for the test's directory.
-async fn serving(hosts: usize, alarms: &str) -> Result<TestFleet> {
+async fn start_fleet(hosts: usize, alarms: &str) -> Result<TestFleet> {
     let mut fixture = TestFleet::headless(hosts, "[alarms]\n")?;
     let alarms = alarms.replace("DIR", &fixture.dir().to_string_lossy());
     for number in 0..hosts {
@@ -22,7 +23,7 @@ async fn serving(hosts: usize, alarms: &str) -> Result<TestFleet> {
             .replace("[alarms]", &format!("[alarms]\npoll = '100ms'\ntimeout = '1s'\n{alarms}"))?;
     }
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     fixture.serve(&Recipe::good("release-1")).await?;
     Ok(fixture)
 }
@@ -31,7 +32,7 @@ fn daemon(fixture: &TestFleet, number: usize) -> AgentCommand {
     AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[number].config)
 }
 
-/// A response of Prometheus with these results.
+/// The body of a Prometheus query response: an instant vector with one sample for each of `values`.
 fn vector(values: &[&str]) -> String {
     let result: Vec<_> = values.iter().map(|it| serde_json::json!({ "value": [1, it] })).collect();
     serde_json::json!({ "status": "success", "data": { "resultType": "vector", "result": result } })
@@ -46,7 +47,7 @@ fn alarm(source: &str) -> String {
 #[ignore = "slow"]
 async fn invalid_policy_is_refused_without_requests() -> Result<()> {
     let server = Server::start().await?;
-    let fixture = serving(1, "").await?;
+    let fixture = start_fleet(1, "").await?;
     let file = fixture.dir().join("policy.toml");
     let release = fixture.release(&Recipe::good("release-2"))?;
     for (policy, cause) in [
@@ -76,23 +77,25 @@ async fn invalid_policy_is_refused_without_requests() -> Result<()> {
 #[ignore = "slow"]
 async fn url_alarm_holds_until_allowed_and_healthy() -> Result<()> {
     let server = Server::start().await?;
-    let elsewhere = Server::start().await?;
+    let redirect_target = Server::start().await?;
     let url = &server.url;
-    let fixture =
-        serving(1, &format!("allow = ['{url}/web']\nheaders = [{{ url = '{url}/', file = 'DIR/token' }}]"))
-            .await?;
-    let before = fixture.answers().await?;
+    let fixture = start_fleet(
+        1,
+        &format!("allow = ['{url}/web']\nheaders = [{{ url = '{url}/', file = 'DIR/token' }}]"),
+    )
+    .await?;
+    let before = fixture.served_releases().await?;
     let push = push_with_policy(&fixture, "release-2", &alarm(&format!("url = '{url}/web/ok'"))).await?;
-    alarm_is_unknown(&fixture, "token of alarms.headers").await?;
+    wait_for_unknown_alarm(&fixture, "token of alarms.headers").await?;
     assert!(daemon(&fixture, 0).check().await?.output.contains("an alarm will be unknown"));
     fs::write(fixture.dir().join("token"), "Authorization: Bearer private")?;
-    alarm_is_unknown(&fixture, "no answer within 1 s").await?;
-    let redirect = format!("302 Found\r\nlocation: {}", elsewhere.url);
+    wait_for_unknown_alarm(&fixture, "no answer within 1 s").await?;
+    let redirect = format!("302 Found\r\nlocation: {}", redirect_target.url);
     for (status, cause) in
         [("404", "answered 404"), ("401", "credentials"), (&redirect, "redirects"), ("500", "answered 500")]
     {
         server.respond(status, "private").await;
-        assert!(!alarm_is_unknown(&fixture, cause).await?.contains("private"));
+        assert!(!wait_for_unknown_alarm(&fixture, cause).await?.contains("private"));
     }
     server.respond("503", "").await;
     fixture.wait_at(0, "the alarm fires", |it| tests::hold(it, "alarm_firing").is_some()).await?;
@@ -100,16 +103,16 @@ async fn url_alarm_holds_until_allowed_and_healthy() -> Result<()> {
 
     daemon(&fixture, 0).replace("/web']", "/other']")?;
     fixture.fleet.signal(0, Signal::HUP)?;
-    alarm_is_unknown(&fixture, "is not in alarms.allow").await?;
+    wait_for_unknown_alarm(&fixture, "is not in alarms.allow").await?;
     server.respond("204", "").await;
-    assert_eq!(fixture.answers().await?, before);
+    assert_eq!(fixture.served_releases().await?, before);
     daemon(&fixture, 0).replace("/other']", "/web']")?;
     fixture.fleet.signal(0, Signal::HUP)?;
-    assert_eq!(fixture.watch(&push).ended().await?.exit_code, 0);
+    assert_eq!(fixture.watch(&push).wait_for_end().await?.exit_code, 0);
 
     let request = server.requests.lock().await.remove(0);
     assert!(request.starts_with("GET /web/ok ") && request.contains("Bearer private"), "{request}");
-    assert!(elsewhere.requests.lock().await.is_empty());
+    assert!(redirect_target.requests.lock().await.is_empty());
     assert!(!fs::read_to_string(&fixture.fleet.agents[0].log)?.contains("Bearer"));
     Ok(())
 }
@@ -118,9 +121,9 @@ async fn url_alarm_holds_until_allowed_and_healthy() -> Result<()> {
 #[ignore = "slow"]
 async fn invalid_query_result_holds_without_rollback() -> Result<()> {
     let server = Server::start().await?;
-    let fixture = serving(2, &format!("allow = ['{}']", server.url)).await?;
+    let fixture = start_fleet(2, &format!("allow = ['{}']", server.url)).await?;
     let source = format!("prometheus = '{}/'\nquery = 'errors{{instance=~\"$changed\"}}'", server.url);
-    let before = fixture.answers().await?;
+    let before = fixture.served_releases().await?;
     let push = push_with_policy(&fixture, "release-2", &alarm(&source)).await?;
     for (body, cause) in [
         (vector(&[]), "has no result"),
@@ -130,14 +133,14 @@ async fn invalid_query_result_holds_without_rollback() -> Result<()> {
         ("<html>private".into(), "not a query result"),
     ] {
         server.respond("200", &body).await;
-        assert!(!alarm_is_unknown(&fixture, cause).await?.contains("private"));
+        assert!(!wait_for_unknown_alarm(&fixture, cause).await?.contains("private"));
     }
     server.stall().await;
-    alarm_is_unknown(&fixture, "no answer within 1 s").await?;
-    let now = fixture.answers().await?;
-    assert!(now[0] != before[0] && now[1] == before[1], "only the canary has changed: {now:?}");
+    wait_for_unknown_alarm(&fixture, "no answer within 1 s").await?;
+    let after = fixture.served_releases().await?;
+    assert!(after[0] != before[0] && after[1] == before[1], "only the canary should have changed: {after:?}");
     server.respond("200", &vector(&["0"])).await;
-    assert_eq!(fixture.watch(&push).ended().await?.exit_code, 0);
+    assert_eq!(fixture.watch(&push).wait_for_end().await?.exit_code, 0);
     assert!(server.requests.lock().await[0].starts_with("GET /api/v1/query?query=errors%7B"));
     Ok(())
 }
@@ -146,53 +149,53 @@ async fn invalid_query_result_holds_without_rollback() -> Result<()> {
 #[ignore = "slow"]
 async fn already_firing_query_holds_the_start() -> Result<()> {
     let server = Server::start().await?;
-    let mut fixture = serving(2, &format!("allow = ['{}']", server.url)).await?;
+    let mut fixture = start_fleet(2, &format!("allow = ['{}']", server.url)).await?;
     let source = format!("prometheus = '{}'\nquery = '$changed'", server.url);
-    let before = fixture.answers().await?;
+    let before = fixture.served_releases().await?;
     server.respond("200", &vector(&["1"])).await;
     let push = push_with_policy(&fixture, "release-2", &alarm(&source)).await?;
     fixture.wait_for_hold("alarm_firing").await?;
-    assert_eq!((fixture.migrations_of("release-2"), fixture.answers().await?), (0, before));
+    assert_eq!((fixture.migration_count("release-2"), fixture.served_releases().await?), (0, before));
     assert!(server.requests.lock().await.iter().any(|request| request.contains("h1%7Ch2")));
     server.respond("200", &vector(&["0"])).await;
-    assert_eq!(fixture.watch(&push).ended().await?.exit_code, 0);
+    assert_eq!(fixture.watch(&push).wait_for_end().await?.exit_code, 0);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn comparison_holds_a_single_host_until_opened() -> Result<()> {
+async fn comparison_alarm_on_a_single_host_needs_an_override() -> Result<()> {
     let server = Server::start().await?;
-    let mut fixture = serving(1, &format!("allow = ['{}']", server.url)).await?;
+    let mut fixture = start_fleet(1, &format!("allow = ['{}']", server.url)).await?;
     let source = format!("prometheus = '{}'\nquery = '$changed > bool $unchanged'", server.url);
     server.respond("200", &vector(&["0"])).await;
     let push = push_with_policy(&fixture, "release-2", &alarm(&source)).await?;
     fixture.wait_for_hold("alarm_unknown").await?;
     run_ok(&fixture, &[0], "gate open errors --reason one-host --yes").await?;
-    assert_eq!(fixture.watch(&push).ended().await?.exit_code, 0);
+    assert_eq!(fixture.watch(&push).wait_for_end().await?.exit_code, 0);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn program_alarm_rolls_back_only_on_exit_code_1() -> Result<()> {
-    let mut fixture = serving(3, "program.smoke.command = ['sh', 'DIR/smoke']").await?;
-    let new = fixture.dir().join("new");
+    let mut fixture = start_fleet(3, "program.smoke.command = ['sh', 'DIR/smoke']").await?;
+    let temporary = fixture.dir().join("new");
     let script = fixture.dir().join("smoke");
-    let after_the_canary = |line: &str| {
-        fs::write(&new, format!("[ -n \"$DEPLOYINATOR_CHANGED\" ] || exit 0\n{line}\n"))?;
-        fs::rename(&new, &script)
+    let set_post_canary_script = |line: &str| {
+        fs::write(&temporary, format!("[ -n \"$DEPLOYINATOR_CHANGED\" ] || exit 0\n{line}\n"))?;
+        fs::rename(&temporary, &script)
     };
-    after_the_canary("sleep 600")?;
-    let before = fixture.answers().await?;
+    set_post_canary_script("sleep 600")?;
+    let before = fixture.served_releases().await?;
     let push = push_with_policy(&fixture, "release-2", &alarm("program = 'smoke'")).await?;
-    alarm_is_unknown(&fixture, "raise alarms.program.smoke.timeout").await?;
-    after_the_canary(
+    wait_for_unknown_alarm(&fixture, "raise alarms.program.smoke.timeout").await?;
+    set_post_canary_script(
         "echo $DEPLOYINATOR_SERVICE/$DEPLOYINATOR_ALARM/$DEPLOYINATOR_CHANGED/$DEPLOYINATOR_UNCHANGED >&2; exit 2",
     )?;
-    alarm_is_unknown(&fixture, "exited with code 2: web/errors/h1/h2 h3").await?;
+    wait_for_unknown_alarm(&fixture, "exited with code 2: web/errors/h1/h2 h3").await?;
 
     poll_until("all hosts vote", async || {
-        tests::show(&fixture, 0).await.ok().filter(|it| it.voters.len() == 3)
+        tests::cluster_show(&fixture, 0).await.ok().filter(|it| it.voters.len() == 3)
     })
     .await?;
     let leader = fixture.leader().await?;
@@ -200,9 +203,9 @@ async fn program_alarm_rolls_back_only_on_exit_code_1() -> Result<()> {
     fixture.wait_for_new_leader(leader).await?;
     fixture.fleet.start(leader)?;
     wait_for_output(&fixture, "status", "exited with code 2").await?;
-    after_the_canary("exit 1")?;
-    assert_eq!(fixture.watch(&push).ended().await?.exit_code, 1);
-    assert_eq!(fixture.answers().await?, before);
+    set_post_canary_script("exit 1")?;
+    assert_eq!(fixture.watch(&push).wait_for_end().await?.exit_code, 1);
+    assert_eq!(fixture.served_releases().await?, before);
     assert!(run_ok(&fixture, &[0], "events").await?.contains("alarm errors"));
     Ok(())
 }

@@ -7,19 +7,19 @@ use tests::TestFleet;
 /// Starts the fleet, and returns the id of the release that it then serves.
 pub(super) async fn start(fixture: &mut TestFleet) -> Result<String> {
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     fixture.serve(&Recipe::good("first")).await?;
-    Ok(fixture.answers().await?.remove(0))
+    Ok(fixture.served_releases().await?.remove(0))
 }
 
 /// Writes a good release, and returns the arguments that push it.
-pub(super) fn push(fixture: &TestFleet, name: &str, options: &str) -> Result<String> {
+pub(super) fn push_command(fixture: &TestFleet, name: &str, options: &str) -> Result<String> {
     Ok(format!("push {} web {options}", fixture.release(&Recipe::good(name))?).trim_end().to_owned())
 }
 
 /// The number of hosts that answer with this release.
 pub(super) async fn hosts_on(fixture: &TestFleet, release: &str) -> Result<usize> {
-    Ok(fixture.answers().await?.iter().filter(|answer| *answer == release).count())
+    Ok(fixture.served_releases().await?.iter().filter(|answer| *answer == release).count())
 }
 
 /// Adds a host, and returns the release that it serves.
@@ -27,12 +27,12 @@ pub(super) async fn add_host(fixture: &mut TestFleet) -> Result<String> {
     let number = fixture.fleet.add()?;
     fixture.fleet.start(number)?;
     let ip = fixture.fleet.agents[number].address.ip();
-    tests::poll_until("the new host serves", async || tests::answer(ip).await.ok()).await
+    tests::poll_until("the new host serves", async || tests::query_release(ip).await.ok()).await
 }
 
 /// Kills the leader, and starts it again once another host leads.
 pub(super) async fn replace_leader(fixture: &mut TestFleet) -> Result<()> {
-    let all_vote = async || tests::show(fixture, 0).await.ok().filter(|it| it.voters.len() >= 3);
+    let all_vote = async || tests::cluster_show(fixture, 0).await.ok().filter(|it| it.voters.len() >= 3);
     tests::poll_until("three hosts vote", all_vote).await?;
     let leader = fixture.leader().await?;
     fixture.fleet.kill(leader)?;

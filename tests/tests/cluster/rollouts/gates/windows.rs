@@ -1,4 +1,4 @@
-//! The time windows of the documentation, on agents whose clocks are set.
+//! Runs the documentation's examples of time windows, on agents whose clocks the tests set.
 
 use std::fs;
 
@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use demo::releases::Recipe;
 use tests::{AgentCommand, TestFleet, code_block, code_blocks, expect_exit, run_ok, wait_for_output};
 
-use super::fixture::{hosts_on, push, start};
+use super::fixture::{hosts_on, push_command, start};
 
 const GUIDE: &str = include_str!("../../../../../docs/examples/gates-and-alarms.md");
 const EXAMPLE: &str = include_str!("../../../../../docs/examples/nixos-from-a-channel.md");
@@ -26,11 +26,11 @@ async fn closed_window_holds_all_but_the_overridden_push() -> Result<()> {
     let first = start(&mut fixture).await?;
     let (office_hours, _) = code_blocks(GUIDE, "Set up")[1].split_once("\n\n").context("missing gate")?;
     fixture.set_policy(office_hours).await?;
-    expect_exit(&fixture, &[], 0, &push(&fixture, "fix", "--dry-run")?, (0, CLOSED)).await?;
-    run_ok(&fixture, &[0], &push(&fixture, "fix", "")?).await?;
+    expect_exit(&fixture, &[], 0, &push_command(&fixture, "fix", "--dry-run")?, (0, CLOSED)).await?;
+    run_ok(&fixture, &[0], &push_command(&fixture, "fix", "")?).await?;
     fixture.wait_for_hold("gate_closed").await?;
     expect_exit(&fixture, &[], 0, "watch --until held --timeout 2s", (75, "")).await?;
-    assert_eq!((fixture.migrations_of("fix"), hosts_on(&fixture, &first).await?), (0, 1));
+    assert_eq!((fixture.migration_count("fix"), hosts_on(&fixture, &first).await?), (0, 1));
 
     run_ok(&fixture, &[0], "gate open office-hours --reason urgent --yes").await?;
     run_ok(&fixture, &[0], "watch").await?;
@@ -43,7 +43,7 @@ async fn closed_window_holds_all_but_the_overridden_push() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn newest_channel_release_starts_when_window_opens() -> Result<()> {
-    // The second wait skips a Tuesday, and includes the start of daylight saving time.
+    // In the second case, the wait for the window skips a Tuesday and spans the start of daylight saving time.
     for (heading, published, opening, utc_minute_before) in [
         ("Update every night", "2027-01-06 17:00:00", "Thu 2027-01-07 02:00", "2027-01-07 06:59"),
         ("Update every second week", "2027-03-09 08:00:00", "Tue 2027-03-16 02:00", "2027-03-16 05:59"),
@@ -64,7 +64,7 @@ async fn newest_channel_release_starts_when_window_opens() -> Result<()> {
 
         restart_at(&mut fixture, &format!("{utc_minute_before}:56")).await?;
         run_ok(&fixture, &[0], "watch").await?;
-        assert_eq!(["older", "newer"].map(|name| fixture.migrations_of(name)), [0, 1]);
+        assert_eq!(["older", "newer"].map(|name| fixture.migration_count(name)), [0, 1]);
         let events = fixture.events_at(0).await?;
         let wave = events.iter().rfind(|it| it.kind == "wave_started").context("missing wave")?;
         assert_eq!(wave.at_ms / 60_000 % 60, 0, "the wave did not start on the hour");

@@ -11,7 +11,7 @@ use tests::{AgentCommand, TestFleet, policy, poll_until, run_ok, service_pids, w
 
 use super::install;
 
-/// A balancer whose state is files. It logs its changes, and notices calls that overlap.
+/// A balancer script that keeps its state in files. It logs joins, leaves and concurrent calls to the file `changes`.
 const BALANCER: &str = r#"
 mkdir "busy-$DEPLOYINATOR_HOST" || echo overlap >>changes
 joined=joined-$DEPLOYINATOR_TARGET
@@ -27,18 +27,19 @@ fn program(fixture: &TestFleet, number: usize) -> PathBuf {
     fixture.dir().join(format!("balancer-{number}"))
 }
 
-/// A fleet that serves a release. Each host has its own command.
-async fn serving(hosts: usize, service: &str) -> Result<TestFleet> {
+/// Starts a fleet that serves a release. Each host has its own copy of the balancer script.
+async fn start_fleet(hosts: usize, service_config: &str) -> Result<TestFleet> {
     let mut fixture = TestFleet::headless(hosts, "")?;
     for (number, agent) in fixture.fleet.agents.iter().enumerate() {
         let path = program(&fixture, number);
         install(&path, BALANCER).await?;
-        let keys =
-            format!("[service.web]\n{service}\nbalancer = {{ kind = 'program', command = [{path:?}] }}");
+        let keys = format!(
+            "[service.web]\n{service_config}\nbalancer = {{ kind = 'program', command = [{path:?}] }}"
+        );
         AgentCommand::new(fixture.agent_program(), &agent.config).replace("[service.web]", &keys)?;
     }
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     fixture.serve(&Recipe::good("release-1")).await?;
     Ok(fixture)
 }
@@ -50,7 +51,7 @@ fn changes(fixture: &TestFleet) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn new_instances_join_before_old_ones_leave() -> Result<()> {
-    let fixture = serving(1, &format!("beside = {BESIDE_PORT}\ninstances = 2")).await?;
+    let fixture = start_fleet(1, &format!("beside = {BESIDE_PORT}\ninstances = 2")).await?;
     fixture.serve(&Recipe::good("release-2")).await?;
     poll_until("both old instances have left", async || (changes(&fixture).len() >= 6).then_some(())).await?;
     let expected = [("join", SERVICE_PORT), ("join", BESIDE_PORT), ("leave", SERVICE_PORT)];
@@ -61,7 +62,7 @@ async fn new_instances_join_before_old_ones_leave() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn broken_program_is_reported_without_stopping_hosts() -> Result<()> {
-    let fixture = serving(2, "").await?;
+    let fixture = start_fleet(2, "").await?;
     let pids = || fixture.fleet.agents.iter().map(service_pids).collect::<Vec<_>>();
     let before = (pids(), changes(&fixture));
     let path = program(&fixture, 1);
@@ -79,7 +80,7 @@ async fn broken_program_is_reported_without_stopping_hosts() -> Result<()> {
         let push = fixture.push(&release, policy()).await?;
         wait_for_output(&fixture, "status", cause).await?;
         run_ok(&fixture, &[0], "abort --service web").await?;
-        fixture.watch(&push).ended().await?;
+        fixture.watch(&push).wait_for_end().await?;
         assert_eq!((pids(), changes(&fixture)), before, "{cause}");
     }
     let checked = AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[1].config).check().await?;

@@ -28,7 +28,7 @@ async fn set_up(hosts: usize) -> Result<TestFleet> {
 }
 
 /// A command that lists one host, without a port.
-fn line(fixture: &TestFleet, number: usize, state: &str) -> String {
+fn list_host_command(fixture: &TestFleet, number: usize, state: &str) -> String {
     let host = &fixture.fleet.agents[number].host;
     let ip = fixture.fleet.agents[number].address.ip();
     format!(
@@ -36,14 +36,15 @@ fn line(fixture: &TestFleet, number: usize, state: &str) -> String {
     )
 }
 
-fn all_except(fixture: &TestFleet, except: Option<usize>) -> String {
+fn list_all_except(fixture: &TestFleet, except: Option<usize>) -> String {
     let numbers = (0..fixture.fleet.agents.len()).filter(|number| Some(*number) != except);
-    numbers.map(|number| line(fixture, number, "present")).collect()
+    numbers.map(|number| list_host_command(fixture, number, "present")).collect()
 }
 
-async fn wait_for_status_text(fixture: &TestFleet, at: usize, expected: &str) -> Result<()> {
-    let has_text =
-        async || run_cli(fixture, &[at], "status").await.ok().filter(|(_, output)| output.contains(expected));
+async fn wait_for_status_text(fixture: &TestFleet, agent: usize, expected: &str) -> Result<()> {
+    let has_text = async || {
+        run_cli(fixture, &[agent], "status").await.ok().filter(|(_, output)| output.contains(expected))
+    };
     poll_until(&format!("status says {expected:?}"), has_text).await.map(drop)
 }
 
@@ -57,17 +58,17 @@ async fn cluster_forms_once_its_missing_program_is_installed() -> Result<()> {
     fixture.fleet.start_all()?;
     let address = fixture.fleet.agents[0].address;
     let names_cause = async || {
-        let shown = client(address).await.ok()?.cluster_show(v1::ClusterShowRequest {}).await;
-        shown.err()?.message().contains(missing).then_some(())
+        let response = client(address).await.ok()?.cluster_show(v1::ClusterShowRequest {}).await;
+        response.err()?.message().contains(missing).then_some(())
     };
     poll_until("the agent says why no cluster forms", names_cause).await?;
 
-    install(&program(&fixture), &all_except(&fixture, None)).await?;
-    fixture.fleet.formed().await?;
-    // A host that joins before its own listing works reports its zone later.
+    install(&program(&fixture), &list_all_except(&fixture, None)).await?;
+    fixture.fleet.wait_until_formed().await?;
+    // A host can join before its own run of the inventory program has succeeded, and then reports its zone later.
     let has_zones = async || {
-        let shown = run_ok(&fixture, &[0], "cluster show --output json").await.ok()?;
-        ["zone-h1", "zone-h2", "zone-h3"].iter().all(|zone| shown.contains(zone)).then_some(())
+        let response = run_ok(&fixture, &[0], "cluster show --output json").await.ok()?;
+        ["zone-h1", "zone-h2", "zone-h3"].iter().all(|zone| response.contains(zone)).then_some(())
     };
     poll_until("all hosts have their zones", has_zones).await?;
     assert!(!daemon.check().await?.output.contains("inventory"));
@@ -84,18 +85,18 @@ async fn cluster_forms_once_its_missing_program_is_installed() -> Result<()> {
 #[ignore = "slow"]
 async fn only_explicit_termination_frees_a_slot() -> Result<()> {
     let mut fixture = set_up(3).await?;
-    install(&program(&fixture), &all_except(&fixture, None)).await?;
+    install(&program(&fixture), &list_all_except(&fixture, None)).await?;
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     fixture.serve(&Recipe::good("release-1")).await?;
     let source = fixture.release(&Recipe { start_ms: 2000, ..Recipe::good("release-2") })?;
     let push = fixture.push(&source, policy()).await?;
-    let holder = fixture.watch(&push).until_phase(HostPhase::Probing).await?;
+    let holder = fixture.watch(&push).wait_for_phase(HostPhase::Probing).await?;
     let lost = fixture.number(&holder)?;
-    fixture.fleet.lose(lost)?;
-    let witness = fixture.other_than(&[lost])?;
-    let others = all_except(&fixture, Some(lost));
-    let terminated = others.clone() + &line(&fixture, lost, "terminated");
+    fixture.fleet.destroy_host(lost)?;
+    let survivor = fixture.other_than(&[lost])?;
+    let others = list_all_except(&fixture, Some(lost));
+    let terminated = others.clone() + &list_host_command(&fixture, lost, "terminated");
 
     for (text, cause) in [
         (others, format!("does not find {holder} in the inventory")),
@@ -105,11 +106,11 @@ async fn only_explicit_termination_frees_a_slot() -> Result<()> {
         (format!("{terminated}sleep 600"), "or raise inventory.timeout".into()),
     ] {
         install(&program(&fixture), &text).await?;
-        wait_for_status_text(&fixture, witness, &cause).await?;
+        wait_for_status_text(&fixture, survivor, &cause).await?;
         let is_logged =
             |agent: &demo::fleet::Agent| fs::read_to_string(&agent.log).is_ok_and(|log| log.contains(&cause));
         assert!(fixture.fleet.agents.iter().any(is_logged), "{cause}");
-        let status = fixture.wait_at(witness, "the agent answers", |status| web(status).is_some()).await?;
+        let status = fixture.wait_at(survivor, "the agent answers", |status| web(status).is_some()).await?;
         let web = web(&status).context("missing service")?;
         assert_eq!(
             web.slots.as_ref().context("missing slots")?.holders,
@@ -123,7 +124,7 @@ async fn only_explicit_termination_frees_a_slot() -> Result<()> {
     install(&program(&fixture), &terminated).await?;
     let has_departed = |status: &v1::StatusResponse| web(status).is_some() && host(status, &holder).is_none();
     fixture.fleet.wait_for("the host has departed", WAIT_TIMEOUT, has_departed).await?;
-    let ended = fixture.watch_without(&push, &[lost]).ended().await?;
+    let ended = fixture.watch_without(&push, &[lost]).wait_for_end().await?;
     assert_eq!(ended.outcome(), v1::Outcome::Completed, "{ended:#?}");
     Ok(())
 }
@@ -131,9 +132,9 @@ async fn only_explicit_termination_frees_a_slot() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn saved_fleet_tracks_hosts_and_first_secret_warns() -> Result<()> {
     let mut fixture = set_up(3).await?;
-    install(&program(&fixture), &all_except(&fixture, None)).await?;
+    install(&program(&fixture), &list_all_except(&fixture, None)).await?;
     fixture.fleet.start_all()?;
-    fixture.fleet.formed().await?;
+    fixture.fleet.wait_until_formed().await?;
     fixture.serve(&Recipe::good("release-1")).await?;
 
     let secrets = fixture.dir().join("secrets.env");
@@ -147,7 +148,7 @@ async fn saved_fleet_tracks_hosts_and_first_secret_warns() -> Result<()> {
 
     run_ok(&fixture, &[], &format!("fleets add prod --agent {}", fixture.fleet.agents[0].address)).await?;
     run_ok(&fixture, &[], "--fleet prod status").await?;
-    fixture.fleet.lose(0)?;
+    fixture.fleet.destroy_host(0)?;
     poll_until("the other hosts answer", async || run_ok(&fixture, &[], "--fleet prod status").await.ok())
         .await
         .map(drop)

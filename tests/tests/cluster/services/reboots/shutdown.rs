@@ -9,7 +9,7 @@ use localbalancer::TargetState;
 use tests::{RolloutUnderLoad, TestFleet, WAIT_TIMEOUT, policy, poll_until, service_pids};
 use tokio::{process::Command, time::timeout};
 
-use super::{completed, serves_without_agent};
+use super::{assert_serves_without_agent, completed_release};
 
 fn in_service(fixture: &TestFleet) -> usize {
     let targets = fixture.balancer.iter().flat_map(|balancer| balancer.targets(SERVICE));
@@ -35,7 +35,7 @@ pub(crate) async fn shut_down(fixture: &mut TestFleet, number: usize) -> Result<
 #[tokio::test(flavor = "multi_thread")]
 async fn drains_and_returns_without_a_majority() -> Result<()> {
     let (mut fixture, _) = TestFleet::serving(3).await?;
-    let release = completed(&fixture).await?;
+    let release = completed_release(&fixture).await?;
     let load = fixture.load()?;
     let refused = run_shutdown(&fixture, 0).await?;
     assert!(String::from_utf8_lossy(&refused.stderr).contains("in use by another agent"), "{refused:?}");
@@ -49,7 +49,7 @@ async fn drains_and_returns_without_a_majority() -> Result<()> {
     poll_until("h3 is in service", async || (in_service(&fixture) == 2).then_some(())).await?;
     fixture.fleet.start(0)?;
     fixture.fleet.start(1)?;
-    fixture.all_on(&release).await?;
+    fixture.wait_until_all_serve(&release).await?;
     assert_eq!(load.stop().await.failed, 0);
     Ok(())
 }
@@ -60,21 +60,21 @@ async fn interrupted_update_continues_after_the_boot() -> Result<()> {
     let (mut fixture, _) = TestFleet::serving(3).await?;
     let slow = Recipe { start_ms: 4000, ..Recipe::good("release-2") };
     let mut rollout = RolloutUnderLoad::push(&mut fixture, slow, policy()).await?;
-    let holder = fixture.number(&rollout.watch.until_phase(HostPhase::Probing).await?)?;
+    let holder = fixture.number(&rollout.watch.wait_for_phase(HostPhase::Probing).await?)?;
     shut_down(&mut fixture, holder).await?;
     fixture.fleet.start(holder)?;
-    rollout.verify_outcome(&mut fixture).await.map(drop)
+    rollout.assert_outcome(&mut fixture).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn host_rejoins_its_balancer_without_an_agent() -> Result<()> {
     let (mut fixture, _) = TestFleet::serving(1).await?;
-    let release = completed(&fixture).await?;
+    let release = completed_release(&fixture).await?;
     shut_down(&mut fixture, 0).await?;
     fs::write(fixture.fleet.agents[0].config.with_extension("tls").join("tls.key"), "")?;
     fixture.fleet.start(0)?;
-    serves_without_agent(&mut fixture, 0, &release).await?;
+    assert_serves_without_agent(&mut fixture, 0, &release).await?;
     poll_until("h1 is in service", async || (in_service(&fixture) == 1).then_some(())).await
 }
 
@@ -88,7 +88,7 @@ async fn running_migration_finishes_first() -> Result<()> {
     poll_until("the migration has a log", async || fs::read_dir(&logs).ok()?.next().map(drop)).await?;
     shut_down(&mut fixture, 0).await?;
     fixture.fleet.start(0)?;
-    assert_eq!(fixture.watch(&push).ended().await?.exit_code, 0);
-    assert_eq!(fixture.migrations_of("release-1"), 1);
+    assert_eq!(fixture.watch(&push).wait_for_end().await?.exit_code, 0);
+    assert_eq!(fixture.migration_count("release-1"), 1);
     Ok(())
 }

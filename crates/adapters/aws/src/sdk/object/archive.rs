@@ -2,7 +2,7 @@
 
 use ports::{
     Fault,
-    origin::{Head, Opened, Resume},
+    origin::{Head, OpenArchive, Resume},
 };
 
 use super::Object;
@@ -16,7 +16,7 @@ impl Object {
     ///
     /// # Errors
     /// S3 times out, denies access, or does not return the archive.
-    pub async fn open(&self, resume: Option<&Resume>) -> Result<Opened<ArchiveBody>, Fault> {
+    pub async fn open(&self, resume: Option<&Resume>) -> Result<OpenArchive<ArchiveBody>, Fault> {
         let mut headers = Vec::new();
         if let Some(resume) = resume {
             headers.push(("range", resume.range()));
@@ -27,7 +27,7 @@ impl Object {
             match response.status().as_u16() {
                 // `Head::read` handles these standard HTTP statuses.
                 200 | 206 | 412 | 416 => Ok(Ok(response)),
-                _ => self.refusal(response).await.map(Err),
+                _ => self.read_error(response).await.map(Err),
             }
         };
         let response = match self.inner.api.rate_limited(Action::GetObject, call).await {
@@ -40,6 +40,6 @@ impl Object {
         };
         let head = Head::read(response.status().as_u16(), |name| response.header(name));
         let head = head.map_err(|(kind, message)| Fault::new(kind, self.attempted(), message))?;
-        Ok(Opened { head, body: ArchiveBody::new(response, &self.inner.address) })
+        Ok(OpenArchive { head, body: ArchiveBody::new(response, &self.inner.address) })
     }
 }

@@ -83,7 +83,7 @@ impl Caller {
     /// The identity does not match.
     pub fn check_instance(&self, expected: &HostId, own: &Self) -> Result<(), IdentityMismatch> {
         if (&self.partition, &self.account) != (&own.partition, &own.account) {
-            let account = |of: &Self| format!("{} in {}", of.account, of.partition);
+            let account = |caller: &Self| format!("{} in {}", caller.account, caller.partition);
             return Err(IdentityMismatch::Account { theirs: account(self), ours: account(own) });
         }
         let session = match (&self.principal, &own.principal) {
@@ -102,8 +102,8 @@ impl Caller {
     }
 
     /// Parses an STS response. Returns `None` if it is malformed, and an error if the caller is neither a user nor a role.
-    pub(super) fn read(answer: &[u8], partition: &str) -> Option<Result<Self, Refusal>> {
-        let Envelope { response: Response { result, metadata } } = serde_json::from_slice(answer).ok()?;
+    pub(super) fn read(body: &[u8], partition: &str) -> Option<Result<Self, Refusal>> {
+        let Envelope { response: Response { result, metadata } } = serde_json::from_slice(body).ok()?;
         tracing::debug!(request = metadata.request_id, "STS says who signed a proof");
         let CallerIdentity { account, arn, user_id } = result;
         let is_account = account.len() == 12 && account.bytes().all(|byte| byte.is_ascii_digit());

@@ -6,7 +6,8 @@ use aws_smithy_types::date_time::{DateTime, Format};
 
 use super::{Proof, regions};
 
-/// Maximum clock skew. STS allows 15 minutes, which would give a former holder of the credentials more time.
+/// Maximum clock skew. STS allows 15 minutes, which would keep a proof usable for longer after its signer has lost
+/// access to the credentials.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(5 * 60);
 /// Maximum session token size. AWS documents no limit; tokens are typically about 1 KB.
 const TOKEN_LIMIT_BYTES: usize = 16 * 1024;
@@ -70,7 +71,7 @@ impl Proof {
             Ok(apart) => (apart, false),
             Err(error) => (error.duration(), true),
         };
-        if MAX_CLOCK_SKEW < apart { Err(Refusal::Clock { apart, ahead }) } else { Ok(()) }
+        if apart > MAX_CLOCK_SKEW { Err(Refusal::Clock { apart, ahead }) } else { Ok(()) }
     }
 
     /// `AWS4-HMAC-SHA256 Credential=KEY/DAY/REGION/sts/aws4_request, SignedHeaders=…, Signature=…`
@@ -104,8 +105,12 @@ fn parse_timestamp(text: &str) -> Option<SystemTime> {
             _ => byte.is_ascii_digit(),
         });
     let part = |from: usize| text.get(from..from + 2);
-    let (year, month, day) = (text.get(..4)?, part(4)?, part(6)?);
-    let (hour, minute, second) = (part(9)?, part(11)?, part(13)?);
+    let year = text.get(..4)?;
+    let month = part(4)?;
+    let day = part(6)?;
+    let hour = part(9)?;
+    let minute = part(11)?;
+    let second = part(13)?;
     let text = format!("{year}-{month}-{day}T{hour}:{minute}:{second}Z");
     let timestamp = is_basic.then(|| DateTime::from_str(&text, Format::DateTime).ok())??;
     timestamp.try_into().ok()

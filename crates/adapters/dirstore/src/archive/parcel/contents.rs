@@ -34,32 +34,32 @@ impl<'a> Contents<'a> {
         })
     }
 
-    fn original(&self, listed: &ListingEntry) -> Option<PathBuf> {
-        Some(self.originals?.file(&listed.content)).filter(|copy| copy.exists())
+    fn original(&self, entry: &ListingEntry) -> Option<PathBuf> {
+        Some(self.originals?.file(&entry.content)).filter(|copy| copy.exists())
     }
 
-    pub(super) fn path(&self, listed: &ListingEntry) -> PathBuf {
-        self.original(listed).unwrap_or_else(|| self.root.join(&listed.path))
+    pub(super) fn path(&self, entry: &ListingEntry) -> PathBuf {
+        self.original(entry).unwrap_or_else(|| self.root.join(&entry.path))
     }
 
-    pub(super) fn size(&self, listed: &ListingEntry) -> Result<u64, StoreError> {
-        match self.path(listed).symlink_metadata() {
-            Ok(found) if found.is_file() => Ok(found.len()),
+    pub(super) fn size(&self, entry: &ListingEntry) -> Result<u64, StoreError> {
+        match self.path(entry).symlink_metadata() {
+            Ok(metadata) if metadata.is_file() => Ok(metadata.len()),
             // Opening the file gives the right error.
-            _ => self.open(listed).map(|(_, bytes)| bytes),
+            _ => self.open(entry).map(|(_, bytes)| bytes),
         }
     }
 
     /// Opens a file, and returns its length too.
-    pub(super) fn open(&self, listed: &ListingEntry) -> Result<(File, u64), StoreError> {
-        let path = self.path(listed);
-        let (file, found) = read::open(&path)?;
-        if found.is_file() { Ok((file, found.len())) } else { Err(StoreError::ChangedDuringRead(path)) }
+    pub(super) fn open(&self, entry: &ListingEntry) -> Result<(File, u64), StoreError> {
+        let path = self.path(entry);
+        let (file, metadata) = read::open(&path)?;
+        if metadata.is_file() { Ok((file, metadata.len())) } else { Err(StoreError::ChangedDuringRead(path)) }
     }
 
-    pub(super) fn link_target(&self, listed: &ListingEntry) -> Result<PathBuf, StoreError> {
-        let link = self.root.join(&listed.path);
-        let target = match self.original(listed) {
+    pub(super) fn link_target(&self, entry: &ListingEntry) -> Result<PathBuf, StoreError> {
+        let link = self.root.join(&entry.path);
+        let target = match self.original(entry) {
             Some(copy) => fs::read(copy).map(|bytes| OsString::from_vec(bytes).into()),
             None => fs::read_link(&link),
         };
@@ -67,14 +67,14 @@ impl<'a> Contents<'a> {
     }
 
     /// Checks the hash of the content that was read for an entry.
-    pub(super) fn check(&self, listed: &ListingEntry, found: FileHash) -> Result<(), StoreError> {
-        if found == listed.content {
+    pub(super) fn check(&self, entry: &ListingEntry, hash: FileHash) -> Result<(), StoreError> {
+        if hash == entry.content {
             return Ok(());
         }
         if let Some(originals) = self.originals {
             // `has` deletes a damaged repair copy, so that the next attempt reads the staged file.
-            originals.has(listed)?;
+            originals.has(entry)?;
         }
-        Err(StoreError::ChangedDuringRead(self.root.join(&listed.path)))
+        Err(StoreError::ChangedDuringRead(self.root.join(&entry.path)))
     }
 }

@@ -41,9 +41,9 @@ pub(super) fn decode(
     if let Some(problem) = release_dir.limits.problem(entries, bytes) {
         return Err(StoreError::InvalidRelease(problem));
     }
-    // It is not known yet how much can be shared.
+    // Make room for the full size, because it is not yet known how many files can be shared with the base release.
     release_dir.make_room(entries, bytes)?;
-    let bounds = Announced { release_dir, entries, bytes };
+    let bounds = HeaderBounds { release_dir, entries, bytes };
     let mut decoder = Decoder {
         input,
         tree: Tree::new(to, &bounds)?,
@@ -63,12 +63,12 @@ pub(super) fn decode(
 
 /// Finds the parcel's base release, which must be in `bases`. Release ids are public, so accepting any base would
 /// expose the files of other services.
-fn find_base<'a>(bases: &'a [ReleaseId], named: &Path) -> Result<Option<&'a ReleaseId>, StoreError> {
-    match bases.iter().find(|base| named.as_os_str() == base.as_str()) {
+fn find_base<'a>(bases: &'a [ReleaseId], base_id: &Path) -> Result<Option<&'a ReleaseId>, StoreError> {
+    match bases.iter().find(|base| base_id.as_os_str() == base.as_str()) {
         Some(base) => Ok(Some(base)),
-        None if named.as_os_str().is_empty() => Ok(None),
+        None if base_id.as_os_str().is_empty() => Ok(None),
         None => Err(StoreError::InvalidRelease(format!(
-            "it uses files of {named:?}, which is not a release of this service"
+            "it uses files of {base_id:?}, which is not a release of this service"
         ))),
     }
 }
@@ -98,7 +98,7 @@ struct Decoder<'a, R> {
     base: Option<&'a Contents<'a>>,
     base_files: Vec<&'a ListingEntry>,
     donor: Option<Donor>,
-    /// Files of the base that are not in the tree yet.
+    /// Files that the parcel takes from the base release, queued to be added to the tree in one batch.
     unchanged: Vec<Unchanged<'a>>,
     next_base_file: i64,
     /// Present if the release is an image.
@@ -120,16 +120,18 @@ impl<R: Read> Decoder<'_, R> {
             }
             BASE_FILE => {
                 let position = self.next_base_file.saturating_add(i64::from_le_bytes(self.input.array()?));
-                let found = usize::try_from(position).ok().and_then(|at| self.base_files.get(at));
-                let (base, listed) =
-                    self.base.zip(found.copied()).ok_or_else(|| damaged("it refers to an unknown file"))?;
+                let base_file = usize::try_from(position).ok().and_then(|at| self.base_files.get(at));
+                let (base, entry) = self
+                    .base
+                    .zip(base_file.copied())
+                    .ok_or_else(|| damaged("it refers to an unknown file"))?;
                 self.next_base_file = position + 1;
-                if let Some(layers) = self.layers.filter(|_| base.listing.is_layer(listed)) {
-                    let file = base.path(listed);
-                    base.check(listed, layers.of(&file)?.unwrap_or_default())?;
-                    return self.tree.layer(&path, &file, listed.content);
+                if let Some(layers) = self.layers.filter(|_| base.listing.is_layer(entry)) {
+                    let file = base.path(entry);
+                    base.check(entry, layers.get(&file)?.unwrap_or_default())?;
+                    return self.tree.layer(&path, &file, entry.content);
                 }
-                self.unchanged.push(Unchanged { path, mode, original: listed });
+                self.unchanged.push(Unchanged { path, mode, original: entry });
                 if self.unchanged.len() < BATCH_FILES { Ok(()) } else { self.add_unchanged() }
             }
             _ => Err(damaged("unknown type of entry")),
@@ -149,15 +151,15 @@ impl<R: Read> Decoder<'_, R> {
 }
 
 /// Limits a parcel to the size in its header, which was checked against the limits and the disk space.
-struct Announced<'a> {
+struct HeaderBounds<'a> {
     release_dir: &'a ReleaseDir,
     entries: usize,
     bytes: u64,
 }
 
-impl Bounds for Announced<'_> {
+impl Bounds for HeaderBounds<'_> {
     fn problem(&self, entries: usize, bytes: u64, name_bytes: u64) -> Option<String> {
-        if MAX_TOTAL_NAME_BYTES < name_bytes {
+        if name_bytes > MAX_TOTAL_NAME_BYTES {
             return Some(format!(
                 "its file names add up to more than {}",
                 format_bytes(MAX_TOTAL_NAME_BYTES)

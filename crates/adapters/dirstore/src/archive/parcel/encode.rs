@@ -20,8 +20,8 @@ use crate::{
 const BUFFER_BYTES: usize = 128 << 10;
 pub(super) const CAPABILITIES_ADVICE: &str = "which cannot be transferred; remove them (setcap -r), or copy the directory to the same path on every host";
 
-/// Returns the number of files, or layers, whose content the parcel contains. `threads` compress beside the caller's
-/// thread; the bytes are the same for any number above 0.
+/// Returns the number of files, or layers, whose content the parcel contains. `threads` is the number of extra
+/// compression threads; the output is the same for any number above 0.
 pub(super) fn encode(
     release: &Contents<'_>,
     base: Option<&Base>,
@@ -30,16 +30,17 @@ pub(super) fn encode(
     progress: &mut dyn FnMut(StageProgress),
 ) -> Result<usize, StoreError> {
     let mut index = BaseIndex::new(base);
-    let (mut unpacked_bytes, mut so_far) = (0, StageProgress::default());
+    let mut unpacked_bytes = 0;
+    let mut totals = StageProgress::default();
     for file in release.listing.files() {
         let bytes = release.size(file)?;
         unpacked_bytes += bytes;
-        so_far.bytes += if index.contains(file) { 0 } else { bytes };
-        if file.mark == EntryTag::Program
+        totals.bytes += if index.contains(file) { 0 } else { bytes };
+        if file.tag == EntryTag::Program
             && let path = release.root.join(&file.path)
             && path.exists()
         {
-            capabilities::refuse(&path, &file.path, CAPABILITIES_ADVICE)?;
+            capabilities::reject_if_set(&path, &file.path, CAPABILITIES_ADVICE)?;
         }
     }
     let mut out = Output(zstd::Encoder::new(to, zstd::DEFAULT_COMPRESSION_LEVEL).map_err(write_error)?);
@@ -49,24 +50,24 @@ pub(super) fn encode(
     out.bytes(&(release.listing.0.len() as u64).to_le_bytes())?;
     out.bytes(&unpacked_bytes.to_le_bytes())?;
     let mut included = 0;
-    for listed in &release.listing.0 {
-        match listed.mark {
-            EntryTag::Directory => out.entry(DIRECTORY, listed)?,
+    for entry in &release.listing.0 {
+        match entry.tag {
+            EntryTag::Directory => out.entry(DIRECTORY, entry)?,
             EntryTag::Link => {
-                let target = release.link_target(listed)?;
-                release.check(listed, hash_of(&target))?;
-                out.entry(LINK, listed)?;
+                let target = release.link_target(entry)?;
+                release.check(entry, hash_of(&target))?;
+                out.entry(LINK, entry)?;
                 out.text(target.as_os_str().as_bytes())?;
             }
-            EntryTag::File | EntryTag::Program if let Some(skip) = index.advance_to(listed) => {
-                out.entry(BASE_FILE, listed)?;
+            EntryTag::File | EntryTag::Program if let Some(skip) = index.advance_to(entry) => {
+                out.entry(BASE_FILE, entry)?;
                 out.bytes(&skip.to_le_bytes())?;
             }
             EntryTag::File | EntryTag::Program => {
-                included += usize::from(release.listing.is_counted(listed));
-                out.file(release, listed, |bytes| {
-                    so_far.bytes_done += bytes;
-                    progress(so_far);
+                included += usize::from(release.listing.is_counted(entry));
+                out.file(release, entry, |bytes| {
+                    totals.bytes_done += bytes;
+                    progress(totals);
                 })?;
             }
         }
@@ -93,36 +94,35 @@ impl<W: Write> Output<W> {
         self.bytes(text)
     }
 
-    fn entry(&mut self, tag: u8, listed: &ListingEntry) -> Result<(), StoreError> {
+    fn entry(&mut self, tag: u8, entry: &ListingEntry) -> Result<(), StoreError> {
         self.bytes(&[tag])?;
-        self.bytes(&(listed.mode() as u16).to_le_bytes())?;
-        self.text(listed.path.as_os_str().as_bytes())
+        self.bytes(&(entry.mode() as u16).to_le_bytes())?;
+        self.text(entry.path.as_os_str().as_bytes())
     }
 
     fn file(
         &mut self,
         release: &Contents<'_>,
-        listed: &ListingEntry,
-        mut count: impl FnMut(u64),
+        entry: &ListingEntry,
+        mut on_bytes: impl FnMut(u64),
     ) -> Result<(), StoreError> {
-        let (mut file, mut left) = release.open(listed)?;
-        self.entry(FILE, listed)?;
-        self.bytes(&left.to_le_bytes())?;
-        let (mut hash, mut buffer) = (Sha256::new(), Vec::new());
-        while 0 < left {
-            buffer.resize(left.min(BUFFER_BYTES as u64) as usize, 0);
+        let (mut file, mut remaining) = release.open(entry)?;
+        self.entry(FILE, entry)?;
+        self.bytes(&remaining.to_le_bytes())?;
+        let mut hash = Sha256::new();
+        let mut buffer = Vec::new();
+        while remaining > 0 {
+            buffer.resize(remaining.min(BUFFER_BYTES as u64) as usize, 0);
             file.read_exact(&mut buffer).map_err(|error| match error.kind() {
-                io::ErrorKind::UnexpectedEof => {
-                    StoreError::ChangedDuringRead(release.root.join(&listed.path))
-                }
-                _ => StoreError::io("read", release.root.join(&listed.path))(error),
+                io::ErrorKind::UnexpectedEof => StoreError::ChangedDuringRead(release.root.join(&entry.path)),
+                _ => StoreError::io("read", release.root.join(&entry.path))(error),
             })?;
             hash.update(&buffer);
             self.bytes(&buffer)?;
-            left -= buffer.len() as u64;
-            count(buffer.len() as u64);
+            remaining -= buffer.len() as u64;
+            on_bytes(buffer.len() as u64);
         }
-        release.check(listed, hash.finalize().into())
+        release.check(entry, hash.finalize().into())
     }
 }
 

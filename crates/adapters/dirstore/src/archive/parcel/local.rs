@@ -10,14 +10,14 @@ use model::{ReleaseId, StageProgress};
 use ports::{
     origin::Bytes,
     parcels::Base,
-    store::{NotARelease, Target},
+    store::{ResolveSourceError, Target},
 };
 use tokio::sync::mpsc;
 
 use super::{
+    classify_error,
     contents::Contents,
     encode::{CAPABILITIES_ADVICE, encode},
-    refusal,
 };
 use crate::{
     archive::{
@@ -50,7 +50,7 @@ impl LocalRelease {
         include: Filter<'_>,
         target: Target,
         mut progress: impl FnMut(StageProgress) + Send,
-    ) -> Result<Self, NotARelease> {
+    ) -> Result<Self, ResolveSourceError> {
         Self::new(root, root, list_directory(root, include, target, &mut progress))
     }
 
@@ -64,7 +64,7 @@ impl LocalRelease {
         target: Target,
         image: &ImageOptions,
         mut progress: impl FnMut(StageProgress),
-    ) -> Result<Self, NotARelease> {
+    ) -> Result<Self, ResolveSourceError> {
         Self::from_unpacked(file, root, unpack_file(file, target, root, image, &mut progress))
     }
 
@@ -77,13 +77,17 @@ impl LocalRelease {
         root: &Path,
         image: &ImageOptions,
         mut progress: impl FnMut(StageProgress),
-    ) -> Result<Self, NotARelease> {
+    ) -> Result<Self, ResolveSourceError> {
         Self::from_unpacked(folder, root, image::convert_local(folder, image, root, &mut progress))
     }
 
-    fn new(source: &Path, root: &Path, listing: Result<Listing, StoreError>) -> Result<Self, NotARelease> {
+    fn new(
+        source: &Path,
+        root: &Path,
+        listing: Result<Listing, StoreError>,
+    ) -> Result<Self, ResolveSourceError> {
         let name = source.display().to_string();
-        let listing = listing.map_err(|error| refusal("read", &name, error))?;
+        let listing = listing.map_err(|error| classify_error("read", &name, error))?;
         Ok(Self {
             name,
             contents: Contents { root: root.to_owned(), listing, originals: None },
@@ -95,22 +99,26 @@ impl LocalRelease {
         source: &Path,
         root: &Path,
         unpacked: Result<Unpacked, StoreError>,
-    ) -> Result<Self, NotARelease> {
+    ) -> Result<Self, ResolveSourceError> {
         let revision = unpacked.as_ref().ok().and_then(|unpacked| unpacked.revision.clone());
         Ok(Self { revision, ..Self::new(source, root, unpacked.map(|unpacked| unpacked.listing))? })
     }
 
-    /// The commit in an image's label.
+    /// The source commit recorded in the image's labels, if the release is an image.
     #[must_use]
     pub fn revision(&self) -> Option<&str> {
         self.revision.as_deref()
     }
 
-    /// The entries whose permissions differ from `modes`, which [`ports::Parcels::modes`] has returned for this release.
+    /// The entries whose local permissions differ from those on a host that already has this release. `modes` is that
+    /// host's result of [`ports::Parcels::modes`].
     #[must_use]
-    pub fn with_other_modes(&self, modes: &[u8]) -> Vec<&Path> {
+    pub fn mode_mismatches(&self, modes: &[u8]) -> Vec<&Path> {
         let pairs = self.contents.listing.0.iter().zip(modes);
-        pairs.filter(|(entry, mode)| entry.others != **mode).map(|(entry, _)| entry.path.as_path()).collect()
+        pairs
+            .filter(|(entry, mode)| entry.other_bits != **mode)
+            .map(|(entry, _)| entry.path.as_path())
+            .collect()
     }
 
     #[must_use]
@@ -134,10 +142,10 @@ impl LocalRelease {
         base: Option<&Base>,
         to: impl Write,
         mut progress: impl FnMut(StageProgress),
-    ) -> Result<usize, NotARelease> {
+    ) -> Result<usize, ResolveSourceError> {
         let threads = parallel::threads() as u32;
         encode(&self.contents, base, to, threads, &mut progress)
-            .map_err(|error| refusal("pack", &self.name, error))
+            .map_err(|error| classify_error("pack", &self.name, error))
     }
 }
 
@@ -148,10 +156,10 @@ fn list_directory(
     progress: &mut (dyn FnMut(StageProgress) + Send),
 ) -> Result<Listing, StoreError> {
     let entries = read::release_for_upload(root, include, target)?;
-    let mut so_far = StageProgress { bytes: content::bytes(&entries), ..StageProgress::default() };
+    let mut totals = StageProgress { bytes: content::bytes(&entries), ..StageProgress::default() };
     read::list_counting(root, &entries, |bytes| {
-        so_far.bytes_done += bytes;
-        progress(so_far);
+        totals.bytes_done += bytes;
+        progress(totals);
     })
 }
 
@@ -162,18 +170,18 @@ fn unpack_file(
     image: &ImageOptions,
     progress: &mut dyn FnMut(StageProgress),
 ) -> Result<Unpacked, StoreError> {
-    capabilities::refuse(path, Path::new("bin/serve"), CAPABILITIES_ADVICE)?;
+    capabilities::reject_if_set(path, Path::new("bin/serve"), CAPABILITIES_ADVICE)?;
     let (file, before) = read::open(path)?;
     let (sender, receiver) = mpsc::channel(4);
     let length = before.len();
-    let (fed, unpacked) = std::thread::scope(|scope| {
+    let (feed_result, unpacked) = std::thread::scope(|scope| {
         let unpacking = scope.spawn(|| unpack(None, target, receiver, Some(length), to, image));
-        let fed = feed(&file, length, &sender, progress);
+        let feed_result = feed(&file, length, &sender, progress);
         drop(sender);
-        (fed, unpacking.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+        (feed_result, unpacking.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
     });
     // Check the metadata again, because an executable has no checksum that would reveal a concurrent write.
-    let after = fed.and_then(|()| file.metadata()).map_err(StoreError::io("read", path))?;
+    let after = feed_result.and_then(|()| file.metadata()).map_err(StoreError::io("read", path))?;
     if (after.len(), after.modified().ok()) != (length, before.modified().ok()) {
         return Err(StoreError::ChangedDuringRead(path.to_owned()));
     }
@@ -186,11 +194,11 @@ fn feed(
     to: &mpsc::Sender<Bytes>,
     progress: &mut dyn FnMut(StageProgress),
 ) -> io::Result<()> {
-    let mut so_far = StageProgress { bytes, ..StageProgress::default() };
+    let mut totals = StageProgress { bytes, ..StageProgress::default() };
     loop {
         let mut chunk = Vec::new();
-        so_far.bytes_done += file.take(CHUNK_BYTES).read_to_end(&mut chunk)? as u64;
-        progress(so_far);
+        totals.bytes_done += file.take(CHUNK_BYTES).read_to_end(&mut chunk)? as u64;
+        progress(totals);
         if chunk.is_empty() || to.blocking_send(chunk.into()).is_err() {
             return Ok(());
         }

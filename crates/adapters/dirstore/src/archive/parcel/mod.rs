@@ -15,7 +15,7 @@ mod encode;
 mod local;
 mod store;
 
-use ports::{parcels::Base, store::NotARelease};
+use ports::{parcels::Base, store::ResolveSourceError};
 
 pub use self::local::LocalRelease;
 use crate::{error::StoreError, listing::Listing};
@@ -40,11 +40,15 @@ fn base_of(listing: &Listing) -> Base {
 }
 
 /// Classifies an error as either an invalid release or a local fault.
-fn refusal(verb: &str, name: &str, error: StoreError) -> NotARelease {
+fn classify_error(verb: &str, name: &str, error: StoreError) -> ResolveSourceError {
     let next = match error {
         StoreError::InvalidRelease(_) => "correct the release, and push it again",
         StoreError::ChangedDuringRead(_) => "push again when nothing is writing to the release",
         _ => return error.into_fault(&format!("{verb} {name}")).into(),
     };
-    NotARelease::Invalid { source_name: name.to_owned(), problem: error.to_string(), next: next.to_owned() }
+    ResolveSourceError::Invalid {
+        source_name: name.to_owned(),
+        problem: error.to_string(),
+        next: next.to_owned(),
+    }
 }

@@ -6,10 +6,10 @@ use model::ReleaseId;
 use ports::{
     Fault, Parcels, ReleaseStore as _,
     parcels::{ClosurePath, Extent, Imported, Missing},
-    store::NotARelease,
+    store::ResolveSourceError,
 };
 
-use super::{base_of, contents::Contents, decode::decode, encode::encode, refusal};
+use super::{base_of, classify_error, contents::Contents, decode::decode, encode::encode};
 use crate::{
     Archives,
     archive::fetches::{Fetched, TempFolder},
@@ -32,23 +32,26 @@ impl Parcels for Archives {
         release: &ReleaseId,
         bases: &[ReleaseId],
         closure: &[ClosurePath],
-    ) -> Result<Option<Missing>, NotARelease> {
+    ) -> Result<Option<Missing>, ResolveSourceError> {
         if !closure.is_empty() {
             return Ok(None);
         }
-        let (release_dir, bases) = (self.directories().release_dir.clone(), bases.to_vec());
-        let is_repeated = bases.contains(release);
+        let release_dir = self.directories().release_dir.clone();
+        let bases = bases.to_vec();
+        let is_repeat_push = bases.contains(release);
         let find = move || {
             let intact = bases.iter().find_map(|base| {
                 let listing = release_dir.listing(base).ok()?;
-                // The import hashes each file and falls back on its repair copy, so hashing it here too would add little.
-                let has_copies = !is_repeated
+                // A base that has all its repair copies need not be verified here: the import hashes every file that it
+                // takes from the base, and can read the repair copy instead of a modified file.
+                let has_copies = !is_repeat_push
                     && !base.is_image()
                     && release_dir.originals.without_copy(&listing).is_ok_and(|missing| missing.is_empty());
                 (has_copies || release_dir.verify(base).is_ok()).then_some(listing)
             });
-            // The import reads the repair copies, which `verify` skips. Check them only if this push may be a repair.
-            if let Some(listing) = intact.as_ref().filter(|_| is_repeated) {
+            // The import reads the repair copies, which `verify` skips. Hash them only when the same release is pushed
+            // again, because that push may be meant to repair it.
+            if let Some(listing) = intact.as_ref().filter(|_| is_repeat_push) {
                 release_dir.originals.discard_damaged(listing)?;
             }
             Ok(intact.as_ref().map(base_of))
@@ -57,10 +60,11 @@ impl Parcels for Archives {
     }
 
     async fn modes(&self, release: &ReleaseId) -> Vec<u8> {
-        let (release_dir, id) = (self.directories().release_dir.clone(), release.clone());
+        let release_dir = self.directories().release_dir.clone();
+        let id = release.clone();
         let staged = blocking("list the files of a release", move || release_dir.listing(&id)).await.ok();
         let uploaded = || Some(self.fetches.finished(&release.upload_source())?.listing.clone());
-        staged.or_else(uploaded).unwrap_or_default().0.iter().map(|entry| entry.others).collect()
+        staged.or_else(uploaded).unwrap_or_default().0.iter().map(|entry| entry.other_bits).collect()
     }
 
     async fn import(
@@ -68,9 +72,10 @@ impl Parcels for Archives {
         release: &ReleaseId,
         bases: &[ReleaseId],
         parcel: Box<dyn Read + Send>,
-    ) -> Result<Imported, NotARelease> {
-        let (release_dir, id, bases) =
-            (self.directories().release_dir.clone(), release.clone(), bases.to_vec());
+    ) -> Result<Imported, ResolveSourceError> {
+        let release_dir = self.directories().release_dir.clone();
+        let id = release.clone();
+        let bases = bases.to_vec();
         let folder = TempFolder(release_dir.unpack_dir(self.fetches.number()));
         let unpack = move || {
             let (listing, migrates) = decode(&release_dir, &id, &bases, parcel, &folder.0)?;
@@ -87,7 +92,7 @@ impl Parcels for Archives {
             })
         };
         let fetched = blocking("unpack the release", move || Ok(unpack())).await?;
-        let fetched = fetched.map_err(|error| refusal("unpack", release.as_str(), error))?;
+        let fetched = fetched.map_err(|error| classify_error("unpack", release.as_str(), error))?;
         let source = release.upload_source();
         let imported =
             Imported { release: fetched.summary.release(release.clone(), &source), suits_other_hosts: true };
@@ -101,12 +106,14 @@ impl Parcels for Archives {
         extent: Extent,
         to: Box<dyn Write + Send>,
     ) -> Result<(), Fault> {
-        let (release_dir, id, unstaged) =
-            (self.directories().release_dir.clone(), release.clone(), self.fetches.all_finished());
+        let release_dir = self.directories().release_dir.clone();
+        let id = release.clone();
+        let unstaged = self.fetches.all_finished();
         let pack = move || {
             let contents = Contents::staged(&release_dir, &id).or_else(|error| {
                 let fetched = unstaged.iter().find(|fetched| fetched.listing.id() == id).ok_or(error)?;
-                let (root, listing) = (fetched.folder.0.clone(), fetched.listing.clone());
+                let root = fetched.folder.0.clone();
+                let listing = fetched.listing.clone();
                 Ok::<_, StoreError>(Contents { root, listing, originals: None })
             })?;
             let base = match extent {

@@ -54,7 +54,7 @@ async fn escaping_paths_and_special_files_are_rejected() {
         });
         let error = fixture.resolve_error(&fixture.origin.put(archive)).await;
         assert!(error.contains(expected), "{error}, expected {expected}");
-        assert_eq!(fixture.unfinished(), [""; 0], "{expected}");
+        assert_eq!(fixture.temp_dirs(), [""; 0], "{expected}");
     }
     let left: Vec<_> =
         fs::read_dir(fixture.folder.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
@@ -89,9 +89,9 @@ async fn decompression_bombs_are_rejected_early() {
     let archive = archive_with(|tar| add(tar, "name", EntryType::GNULongName, "", &zeros));
     let error = fixture.resolve_error(&fixture.origin.put(archive)).await;
     assert!(error.contains("too much metadata between two files"), "{error}");
-    assert_eq!(fixture.unfinished(), [""; 0]);
-    let few = Limits { entries: 3, reserve_bytes: 0, ..Limits::default() };
-    let fixture = TestStore::with_limits(few);
+    assert_eq!(fixture.temp_dirs(), [""; 0]);
+    let limits = Limits { entries: 3, reserve_bytes: 0, ..Limits::default() };
+    let fixture = TestStore::with_limits(limits);
     let archive =
         archive_with(|tar| ["a", "b"].iter().for_each(|path| add(tar, path, EntryType::Regular, "", b"")));
     let error = fixture.resolve_error(&fixture.origin.put(archive)).await;
@@ -122,5 +122,5 @@ async fn truncated_or_mismatched_archive_is_rejected() {
     let error =
         fixture.resolve_error(&format!("https://releases.example/web-{digest}?X-Amz-Signature=abc")).await;
     assert!(error.starts_with("its address contains a signature"), "{error}");
-    assert_eq!(fixture.unfinished(), [""; 0]);
+    assert_eq!(fixture.temp_dirs(), [""; 0]);
 }

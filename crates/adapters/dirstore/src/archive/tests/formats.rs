@@ -22,9 +22,9 @@ async fn gzip_archive_has_same_id_as_directory() {
     let root = fixture.release();
     let id = fixture.resolve(root.to_str().unwrap()).await.id;
     let tar = tar_of(&root);
-    let in_members = tar.chunks(3000).flat_map(gzip).collect();
+    let multi_member = tar.chunks(3000).flat_map(gzip).collect();
     let padded = [gzip(&tar), vec![0; 10240]].concat();
-    for archive in [gzip(&tar), in_members, padded] {
+    for archive in [gzip(&tar), multi_member, padded] {
         assert_eq!(fixture.resolve(&fixture.origin.put(archive)).await.id, id);
     }
 }
@@ -51,7 +51,7 @@ async fn gzip_checksum_digest_and_limits_are_enforced() {
     assert!(
         fixture.resolve_error(&fixture.origin.put(encoder.finish().unwrap())).await.contains("100 times")
     );
-    assert_eq!(fixture.unfinished(), [""; 0]);
+    assert_eq!(fixture.temp_dirs(), [""; 0]);
 }
 
 #[tokio::test]

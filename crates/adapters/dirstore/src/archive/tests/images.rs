@@ -33,7 +33,7 @@ fn base_layer(root: &Path) -> PathBuf {
 
 impl TestStore {
     async fn stage_image(&self, image: &Image) -> (Release, PathBuf) {
-        let release = self.resolve(&self.origin.put(image.saved())).await;
+        let release = self.resolve(&self.origin.put(image.docker_archive())).await;
         self.store.stage(&release, &Progress::ignored()).await.unwrap();
         let root = self.store.verify(&release.id).await.unwrap();
         (release, root)
@@ -53,7 +53,7 @@ async fn archive_and_layout_produce_same_image_id() {
         LocalRelease::from_layout(&layout, &layout.with_extension("release"), &options, drop).unwrap();
     assert!(release.id.is_image() && local.id() == release.id);
     let defined = release.service(&"any".parse().unwrap()).unwrap();
-    assert_eq!((defined.keys["port"].as_str(), host.unfinished()), ("3000", Vec::new()));
+    assert_eq!((defined.keys["port"].as_str(), host.temp_dirs()), ("3000", Vec::new()));
 }
 
 #[tokio::test]
@@ -61,7 +61,7 @@ async fn only_new_layers_are_transferred() {
     let host = TestStore::new();
     let (first, first_root) = host.stage_image(&image("one")).await;
     let file = host.folder.path().join("two.tar");
-    fs::write(&file, image("two").saved()).unwrap();
+    fs::write(&file, image("two").docker_archive()).unwrap();
     let local = tokio::task::spawn_blocking(move || open(&file)).await.unwrap();
     let bases = [first.id];
     let Ok(Some(Missing::Files(base))) = host.store.missing(&local.id(), &bases, &[]).await else { panic!() };
@@ -100,7 +100,7 @@ async fn layer_with_mismatched_digest_is_not_staged() {
 #[tokio::test]
 async fn wrong_or_oversized_layer_is_refused() {
     let host = TestStore::with_limits(Limits { bytes: 100_000, reserve_bytes: 0, ..Limits::default() });
-    let mut changed = image("one").saved();
+    let mut changed = image("one").docker_archive();
     let at = changed.windows(7).position(|bytes| bytes == b"a shell").unwrap();
     changed[at] = b'A';
     assert!(host.resolve_error(&host.origin.put(changed)).await.contains("does not match its digest"));
@@ -113,7 +113,7 @@ async fn wrong_or_oversized_layer_is_refused() {
     archive.append_dir_all(".", &layout).unwrap();
     let problem = host.resolve_error(&host.origin.put(archive.into_inner().unwrap())).await;
     assert!(problem.starts_with("the uncompressed image contains more than"), "{problem}");
-    assert_eq!(host.unfinished(), [""; 0]);
+    assert_eq!(host.temp_dirs(), [""; 0]);
 }
 
 #[tokio::test]
@@ -159,8 +159,9 @@ async fn image_that_cannot_run_is_refused() {
             "#!/bin/sh\r\n",
         );
         let top = scripts.file(manifest::FILE, 0o644, manifest).finish();
-        let problem =
-            host.resolve_error(&host.origin.put(Image::new(config, vec![base(), top]).saved())).await;
+        let problem = host
+            .resolve_error(&host.origin.put(Image::new(config, vec![base(), top]).docker_archive()))
+            .await;
         assert!(problem.contains(expected), "{problem} does not contain {expected}");
     }
 }

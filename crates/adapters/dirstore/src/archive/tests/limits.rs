@@ -35,7 +35,7 @@ async fn depth_and_names_are_limited() {
 
 async fn wait_for_copies_at_most(fixture: &TestStore, limit: usize) {
     let waited = async {
-        while fixture.unfinished().len() > limit {
+        while fixture.temp_dirs().len() > limit {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
@@ -130,9 +130,9 @@ fn fuzzed_archives_are_staged_whole_or_refused_as_invalid() {
                     fixture.store.stage(&release, &Progress::ignored()).await.unwrap();
                     fixture.store.verify(&release.id).await.unwrap();
                 }
-                // A fault would be retried indefinitely and attributed to the host.
+                // A bad archive must be `Invalid`. A `Fault` would be retried indefinitely and blamed on the host.
                 Err(refusal) => {
-                    assert!(matches!(refusal, NotARelease::Invalid { .. }), "{}", Chain(&refusal));
+                    assert!(matches!(refusal, ResolveSourceError::Invalid { .. }), "{}", Chain(&refusal));
                 }
             }
         });

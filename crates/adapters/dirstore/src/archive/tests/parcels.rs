@@ -44,7 +44,7 @@ impl TestStore {
         Ok(self.store.verify(id).await.unwrap())
     }
 
-    /// Stages a directory, and returns it as a base.
+    /// Stages a directory, and returns it as the base for an incremental upload.
     async fn base(&self, root: &Path) -> Base {
         let release = self.resolve(root.to_str().unwrap()).await;
         self.store.stage(&release, &Progress::ignored()).await.unwrap();
@@ -109,7 +109,7 @@ fn file_capabilities_fail_the_upload() {
         return eprintln!("skipped: setting file capabilities needs root");
     }
     let in_directory = open(&root).write_parcel(None, Vec::new(), drop).err();
-    let alone = LocalRelease::from_file(
+    let single_file = LocalRelease::from_file(
         &root.join("bin/serve"),
         &client.folder.path().join("unpacked"),
         ports::store::Target::Service,
@@ -117,7 +117,7 @@ fn file_capabilities_fail_the_upload() {
         drop,
     )
     .err();
-    for error in [in_directory, alone] {
+    for error in [in_directory, single_file] {
         assert!(error.unwrap().to_string().contains("bin/serve has file capabilities"));
     }
 }
@@ -133,7 +133,7 @@ async fn import_enforces_limits_and_free_space() {
         let host = TestStore::with_limits(limits);
         let release = open(&host.release());
         let error = host.receive(&release.id(), &[], parcel(&release, None).0).await.unwrap_err();
-        assert!(error.contains(message) && host.unfinished().is_empty(), "{error}");
+        assert!(error.contains(message) && host.temp_dirs().is_empty(), "{error}");
     }
 }
 
@@ -156,6 +156,6 @@ async fn invalid_parcel_is_rejected_and_cleaned_up() {
         let error =
             host.receive(&release.id(), &[], zstd::encode_all(&forged[..], 0).unwrap()).await.unwrap_err();
         assert!(error.contains(message), "{error}");
-        assert!(host.unfinished().is_empty() && host.store.staged().await.unwrap().is_empty());
+        assert!(host.temp_dirs().is_empty() && host.store.staged().await.unwrap().is_empty());
     }
 }

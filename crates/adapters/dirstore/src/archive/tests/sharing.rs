@@ -11,11 +11,12 @@ use super::{
 };
 use crate::sharing::{BATCH_FILES, has_reflinks};
 
-const WWW: Option<u32> = Some(3_999_001);
+const SERVICE_UID: Option<u32> = Some(3_999_001);
 
 #[derive(Debug, Clone, Copy)]
 enum Delivery {
     Upload,
+    /// The release is staged from a directory on the host.
     OwnPath,
 }
 
@@ -31,7 +32,8 @@ fn name(service: &str) -> ServiceName {
     service.parse().unwrap()
 }
 
-/// One host for each delivery. Empty where releases get no hard links.
+/// Creates one host for each kind of `Delivery`. Returns no hosts, which skips the test, without root or on a file
+/// system with reflinks.
 async fn hosts(user: Option<u32>) -> Vec<Host> {
     let mut hosts = Vec::new();
     for delivery in [Delivery::Upload, Delivery::OwnPath] {
@@ -64,14 +66,14 @@ impl Host {
 
     async fn start(&self, release: &ReleaseId, service: &str, user: Option<u32>) {
         self.fixture.store.verify(release).await.unwrap();
-        self.fixture.store.directories().begin(release, &name(service), user).await.unwrap();
+        self.fixture.store.directories().prepare_start(release, &name(service), user).await.unwrap();
     }
 
-    /// Makes the source's current content the first release.
+    /// Stages and starts the current content of the source directory, and records that release as `first`.
     async fn run_source(&mut self) {
         let release = self.fixture.resolve(self.source.to_str().unwrap()).await;
         self.fixture.store.directories().stage(&release, &Progress::ignored()).await.unwrap();
-        self.start(&release.id, "web", WWW).await;
+        self.start(&release.id, "web", SERVICE_UID).await;
         self.first = release.id;
     }
 
@@ -97,10 +99,10 @@ impl Host {
         local.id()
     }
 
-    /// The files of a release that have a further hard link.
+    /// The files of a release that have more than one hard link.
     fn linked(&self, release: &ReleaseId) -> Vec<&'static str> {
         let is_linked =
-            |file: &&str| self.path(release, file).metadata().is_ok_and(|found| found.nlink() > 1);
+            |file: &&str| self.path(release, file).metadata().is_ok_and(|metadata| metadata.nlink() > 1);
         ["bin/serve", "mode", "moved", "noise", "private", "renamed", "same"]
             .into_iter()
             .filter(is_linked)
@@ -126,7 +128,7 @@ impl Host {
 #[tokio::test]
 #[ignore = "needs root"]
 async fn only_unchanged_public_files_are_linked() {
-    for host in hosts(WWW).await {
+    for host in hosts(SERVICE_UID).await {
         fs::set_permissions(host.source.join("mode"), Permissions::from_mode(0o755)).unwrap();
         fs::rename(host.source.join("renamed"), host.source.join("moved")).unwrap();
         let next = host.stage_next().await;
@@ -141,7 +143,7 @@ async fn only_unchanged_public_files_are_linked() {
 #[tokio::test]
 #[ignore = "needs root"]
 async fn writable_release_is_never_linked() {
-    for (web, worker) in [(None, WWW), (Some(0), WWW), (WWW, None)] {
+    for (web, worker) in [(None, SERVICE_UID), (Some(0), SERVICE_UID), (SERVICE_UID, None)] {
         for host in hosts(web).await {
             host.start(&host.first, "worker", worker).await;
             assert_eq!(
@@ -157,7 +159,7 @@ async fn writable_release_is_never_linked() {
 #[tokio::test]
 #[ignore = "needs root"]
 async fn files_are_unshared_for_service_with_write_access() {
-    for host in hosts(WWW).await {
+    for host in hosts(SERVICE_UID).await {
         let next = host.stage_next().await;
         assert!(host.linked(&next).contains(&"same"));
         let before = host.modified(&next, "same");
@@ -172,14 +174,14 @@ async fn files_are_unshared_for_service_with_write_access() {
 #[tokio::test]
 #[ignore = "needs root"]
 async fn unsharing_is_retried_after_full_disk() {
-    for host in hosts(WWW).await {
+    for host in hosts(SERVICE_UID).await {
         let next = host.stage_next().await;
         let worker = name("worker");
         let no_room = Limits { reserve_bytes: u64::MAX, ..Limits::default() };
         let full = Store::with_limits(host.fixture.releases(), KEEP, no_room).unwrap();
         let refused = full.grant_access(&next, &worker, None).await.unwrap_err();
         assert!(Chain(&refused).to_string().contains("of free space"));
-        full.begin(&next, &worker, None).await.unwrap();
+        full.prepare_start(&next, &worker, None).await.unwrap();
         assert!(host.linked(&next).contains(&"same"));
         host.start(&next, "worker", None).await;
         assert_eq!(host.linked(&next), [""; 0]);
@@ -189,7 +191,7 @@ async fn unsharing_is_retried_after_full_disk() {
 #[tokio::test]
 #[ignore = "needs root"]
 async fn batched_linking_skips_only_damaged_file() {
-    for mut host in hosts(WWW).await {
+    for mut host in hosts(SERVICE_UID).await {
         let files: Vec<String> = (0..BATCH_FILES + 100).map(|number| format!("file-{number}")).collect();
         files.iter().for_each(|file| write(&host.source, file, file, 0o644));
         host.run_source().await;
@@ -204,7 +206,7 @@ async fn batched_linking_skips_only_damaged_file() {
 #[tokio::test]
 #[ignore = "needs root"]
 async fn damaged_file_is_not_linked_into_next_release() {
-    for host in hosts(WWW).await {
+    for host in hosts(SERVICE_UID).await {
         host.damage(&host.first);
         fs::set_permissions(host.path(&host.first, "mode"), Permissions::from_mode(0o666)).unwrap();
         let next = host.stage_next().await;
@@ -216,12 +218,12 @@ async fn damaged_file_is_not_linked_into_next_release() {
 #[tokio::test]
 #[ignore = "needs root"]
 async fn overwritten_shared_file_is_restored_everywhere() {
-    for host in hosts(WWW).await {
+    for host in hosts(SERVICE_UID).await {
         let next = host.stage_next().await;
         host.damage(&host.first);
         for release in [&next, &host.first] {
             assert_eq!(host.text(release, "same"), "THE CONTENT OF SAME");
-            host.start(release, "web", WWW).await;
+            host.start(release, "web", SERVICE_UID).await;
             assert_eq!(host.text(release, "same"), "the content of same");
         }
     }
@@ -230,15 +232,15 @@ async fn overwritten_shared_file_is_restored_everywhere() {
 #[tokio::test]
 #[ignore = "needs root"]
 async fn shared_mode_and_owner_are_restored_on_start() {
-    for host in hosts(WWW).await {
+    for host in hosts(SERVICE_UID).await {
         let next = host.stage_next().await;
-        host.start(&next, "web", WWW).await;
+        host.start(&next, "web", SERVICE_UID).await;
         fs::set_permissions(host.path(&next, "same"), Permissions::from_mode(0o600)).unwrap();
-        std::os::unix::fs::chown(host.path(&next, "noise"), WWW, None).unwrap();
-        host.start(&host.first, "web", WWW).await;
+        std::os::unix::fs::chown(host.path(&next, "noise"), SERVICE_UID, None).unwrap();
+        host.start(&host.first, "web", SERVICE_UID).await;
         for file in ["same", "noise"] {
-            let found = host.path(&host.first, file).metadata().unwrap();
-            assert_eq!((found.mode() & 0o777, found.uid()), (0o444, 0), "{file}");
+            let metadata = host.path(&host.first, file).metadata().unwrap();
+            assert_eq!((metadata.mode() & 0o777, metadata.uid()), (0o444, 0), "{file}");
         }
     }
 }
@@ -246,11 +248,11 @@ async fn shared_mode_and_owner_are_restored_on_start() {
 #[tokio::test]
 #[ignore = "needs root"]
 async fn shared_mtimes_change_on_start_not_staging() {
-    for host in hosts(WWW).await {
+    for host in hosts(SERVICE_UID).await {
         let before = host.modified(&host.first, "same");
         let next = host.stage_next().await;
         assert!(host.linked(&next).contains(&"same") && host.modified(&host.first, "same") == before);
-        host.start(&next, "web", WWW).await;
+        host.start(&next, "web", SERVICE_UID).await;
         assert!(before < host.modified(&next, "same"));
     }
 }
@@ -260,21 +262,25 @@ async fn shared_mtimes_change_on_start_not_staging() {
 async fn linking_keeps_file_capabilities_per_release() {
     let name = "security.capability";
     let flags = rustix::fs::XattrFlags::empty();
-    let port_80 = [1, 0, 0, 2, 0, 4, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
-    for mut host in hosts(WWW).await {
+    let net_bind_service = [1, 0, 0, 2, 0, 4, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
+    for mut host in hosts(SERVICE_UID).await {
         for program in ["bin/had", "bin/gets"] {
             write(&host.source, program, program, 0o755);
         }
-        rustix::fs::setxattr(host.source.join("bin/had"), name, &port_80, flags).unwrap();
+        rustix::fs::setxattr(host.source.join("bin/had"), name, &net_bind_service, flags).unwrap();
         host.run_source().await;
         rustix::fs::removexattr(host.source.join("bin/had"), name).unwrap();
         let keeps_capabilities = matches!(host.delivery, Delivery::OwnPath);
         if keeps_capabilities {
-            rustix::fs::setxattr(host.source.join("bin/gets"), name, &port_80, flags).unwrap();
+            rustix::fs::setxattr(host.source.join("bin/gets"), name, &net_bind_service, flags).unwrap();
         }
         let next = host.stage_next().await;
-        let has = |release, file| crate::capabilities::has(&host.path(release, file)).unwrap();
-        let found = [has(&next, "bin/had"), has(&next, "bin/gets"), has(&host.first, "bin/gets")];
+        let has_capabilities = |release, file| crate::capabilities::has(&host.path(release, file)).unwrap();
+        let found = [
+            has_capabilities(&next, "bin/had"),
+            has_capabilities(&next, "bin/gets"),
+            has_capabilities(&host.first, "bin/gets"),
+        ];
         assert_eq!(found, [false, keeps_capabilities, false]);
     }
 }

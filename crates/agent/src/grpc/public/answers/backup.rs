@@ -13,7 +13,7 @@ use crate::{
     grpc::public::routing::{Freshness, Streamed},
     membership::{
         handle::Membership,
-        recovery::backup::{self, About, Unwritable, Voter},
+        recovery::backup::{self, BackupHeader, Voter, WriteError},
     },
     status::Source,
 };
@@ -23,17 +23,17 @@ const CHUNK_BYTES: usize = 1 << 20;
 
 /// A backup in transit: its metadata, then the file's content.
 pub(in crate::grpc) struct Backup {
-    about: v1::Backup,
+    metadata: v1::Backup,
     content: Streamed<ClusterBackupResponse>,
 }
 
 impl Freshness for Backup {
     fn is_stale(&self) -> bool {
-        self.about.stale
+        self.metadata.stale
     }
 
     fn revision(&self) -> u64 {
-        self.about.revision
+        self.metadata.revision
     }
 }
 
@@ -41,13 +41,13 @@ impl Backup {
     /// Reads the metadata from another agent's backup stream.
     pub(in crate::grpc) async fn read(mut content: Streaming<ClusterBackupResponse>) -> Result<Self, Status> {
         match content.message().await?.and_then(|first| first.item) {
-            Some(Item::About(about)) => Ok(Self { about, content: Box::pin(content) }),
+            Some(Item::About(metadata)) => Ok(Self { metadata, content: Box::pin(content) }),
             _ => Err(Status::unavailable("the backup stream does not start with its metadata")),
         }
     }
 
     pub(in crate::grpc) fn into_stream(self) -> Streamed<ClusterBackupResponse> {
-        let first = ClusterBackupResponse { item: Some(Item::About(self.about)) };
+        let first = ClusterBackupResponse { item: Some(Item::About(self.metadata)) };
         Box::pin(tokio_stream::once(Ok(first)).chain(self.content))
     }
 }
@@ -56,7 +56,7 @@ pub(in crate::grpc) fn backup(name: &str, membership: &Membership, source: Sourc
     let (_, stale) = source.into_parts();
     let fleet = membership.link.node().state().borrow().clone();
     let raft = membership.link.node().status().borrow().clone();
-    let about = About {
+    let metadata = BackupHeader {
         format: 0,
         name: name.to_string(),
         cluster: membership.link.cluster().clone(),
@@ -68,14 +68,14 @@ pub(in crate::grpc) fn backup(name: &str, membership: &Membership, source: Sourc
         state_bytes: 0,
         state_checksum: String::new(),
     };
-    let file = backup::write(&about, &fleet).map_err(|error| unwritable(&error))?;
+    let file = backup::write(&metadata, &fleet).map_err(|error| unwritable(&error))?;
     let (stale, stale_reason, missing) = Stale::fields(stale);
     let first = v1::Backup {
-        cluster: about.cluster.to_string(),
-        revision: about.revision.0,
-        taken_at_ms: about.taken_at.0,
-        taken_by: about.taken_by.to_string(),
-        voters: about.voters.iter().filter_map(|voter| member(&voter.node, voter.address)).collect(),
+        cluster: metadata.cluster.to_string(),
+        revision: metadata.revision.0,
+        taken_at_ms: metadata.taken_at.0,
+        taken_by: metadata.taken_by.to_string(),
+        voters: metadata.voters.iter().filter_map(|voter| member(&voter.node, voter.address)).collect(),
         bytes: u64::try_from(file.len()).unwrap_or(u64::MAX),
         stale,
         stale_reason,
@@ -84,10 +84,10 @@ pub(in crate::grpc) fn backup(name: &str, membership: &Membership, source: Sourc
     let chunks: Vec<Vec<u8>> = file.chunks(CHUNK_BYTES).map(<[u8]>::to_vec).collect();
     let content =
         chunks.into_iter().map(|chunk| Ok(ClusterBackupResponse { item: Some(Item::Content(chunk)) }));
-    Ok(Backup { about: first, content: Box::pin(tokio_stream::iter(content)) })
+    Ok(Backup { metadata: first, content: Box::pin(tokio_stream::iter(content)) })
 }
 
-fn unwritable(error: &Unwritable) -> Status {
-    let next = "copy the state directory of a voter, while its agent is stopped";
-    refusal::rejected(Chain(error).to_string(), Some(next))
+fn unwritable(error: &WriteError) -> Status {
+    let hint = "copy the state directory of a voter, while its agent is stopped";
+    refusal::rejected(Chain(error).to_string(), Some(hint))
 }

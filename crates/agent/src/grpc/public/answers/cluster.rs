@@ -6,7 +6,7 @@ use api::{Stale, millis, v1};
 use model::{HostId, fleet::Host};
 use raft::NodeId;
 
-use crate::{cluster::leadership::View, host_of, membership::handle::Membership, status::Source};
+use crate::{cluster::leadership::LeaderView, host_of, membership::handle::Membership, status::Source};
 
 pub(in crate::grpc) fn cluster(membership: &Membership, source: Source) -> v1::ClusterShowResponse {
     let (view, stale) = source.into_parts();
@@ -29,7 +29,7 @@ pub(in crate::grpc) fn cluster(membership: &Membership, source: Source) -> v1::C
         missing,
         hosts: fleet.present().map(|(host, record)| fleet_host(host, record, view.as_ref())).collect(),
         fleet_level: fleet.level,
-        level_held: crate::status::system::level_held(&fleet),
+        level_held: crate::status::system::level_blocker(&fleet),
     }
 }
 
@@ -43,7 +43,7 @@ pub(super) fn member(node: &NodeId, address: SocketAddr) -> Option<v1::Member> {
     Some(v1::Member { host, node: node.to_string(), address: address.to_string() })
 }
 
-fn fleet_host(host: &HostId, record: &Host, view: Option<&View>) -> v1::FleetHost {
+fn fleet_host(host: &HostId, record: &Host, view: Option<&LeaderView>) -> v1::FleetHost {
     let quiet_for =
         view.and_then(|view| view.hosts.get(host).map(|(quiet, _)| quiet).or(view.silent.get(host)));
     v1::FleetHost {

@@ -26,7 +26,7 @@ pub(super) async fn check(context: &Context, release: &ReleaseId) -> Option<Find
     let check = move || {
         if !Path::new(nixstore::DEFAULT_STORE_DIR).join(id.as_str()).exists() {
             Some(Finding::NotChecked("it is not in this host's Nix store yet"))
-        } else if nixstore::Index::is_named(&id) {
+        } else if nixstore::Index::is_index(&id) {
             Some(Finding::NotChecked("the index has no entry for this host"))
         } else {
             host::system::precheck(&settings, &id).map(Finding::Refused)
@@ -51,7 +51,7 @@ impl Finding {
                     ..Default::default()
                 };
                 preview.holds.insert(0, hold);
-                preview.ends(&End::Held);
+                preview.fill_outcome(&End::Held);
             }
             Self::NotChecked(why) => preview.troubles.push(v1::HostReason {
                 host: host.to_string(),

@@ -36,23 +36,23 @@ pub(super) async fn survey_agents(
     let own = membership.map(Membership::succession);
     addresses.remove(&me);
     let mut responses = BTreeMap::new();
-    for said in survey::ask(context, cluster, addresses).await {
-        match said {
-            SurveyResponse::Holds { address, holds } => {
-                responses.insert(address, holds);
+    for response in survey::query_all(context, cluster, addresses).await {
+        match response {
+            SurveyResponse::Log { address, log } => {
+                responses.insert(address, log);
             }
             // This agent's own cluster is checked separately.
-            SurveyResponse::Succeeded(successor) if is_own(&successor, own.as_ref()) => {}
-            SurveyResponse::Succeeded(Successor { succession, .. }) => {
+            SurveyResponse::Replaced(successor) if is_own(&successor, own.as_ref()) => {}
+            SurveyResponse::Replaced(Successor { succession, .. }) => {
                 let text =
                     format!("cannot rebuild {cluster}: it was already rebuilt as {}", succession.cluster);
-                let next = "this agent switches to it automatically; check with `deployinator cluster show`";
-                return Err(refusal::rejected(text, Some(next)));
+                let hint = "this agent switches to it automatically; check with `deployinator cluster show`";
+                return Err(refusal::rejected(text, Some(hint)));
             }
         }
     }
     if let Some(membership) = membership.filter(|membership| membership.link.cluster() == cluster) {
-        responses.insert(me, survey::here(membership));
+        responses.insert(me, survey::local_response(membership));
     }
     Ok(responses)
 }
@@ -62,11 +62,11 @@ fn is_own(successor: &Successor, own: Option<&Succession>) -> bool {
     own.is_some_and(|own| matches!(successor.succession.lineage(own), Lineage::Same | Lineage::Predecessor))
 }
 
-/// Merges the rows of nodes into one row per host.
+/// Merges one row per Raft node into one row per host. Each row's flag says whether it is the host's current node.
 ///
 /// If a host was removed and rejoined as another node, both nodes vote during the membership change. Only the host's
-/// current node (`true`) counts, even if the removed machine is still running. If the current node is unknown, the host
-/// is reachable if either node responds, and cannot be named as lost.
+/// current node counts, even if the removed machine is still running. If the current node is unknown, a response from
+/// either node makes the host reachable, so that it cannot be named with `--lost`.
 pub(super) fn by_host(rows: impl IntoIterator<Item = (bool, v1::RecoveredVoter)>) -> Vec<v1::RecoveredVoter> {
     let mut hosts: BTreeMap<String, (bool, v1::RecoveredVoter)> = BTreeMap::new();
     for (is_current, row) in rows {
@@ -89,7 +89,8 @@ pub(super) fn check_lost(
     let hosts = |answers: bool| -> BTreeSet<&str> {
         voters.iter().filter(|voter| voter.answers == answers).map(|voter| voter.host.as_str()).collect()
     };
-    let (reachable, silent) = (hosts(true), hosts(false));
+    let reachable = hosts(true);
+    let silent = hosts(false);
     let lost: BTreeSet<&str> = lost.iter().map(HostId::as_str).collect();
     let alive: BTreeSet<&str> = lost.intersection(&reachable).copied().collect();
     if !alive.is_empty() {
@@ -99,14 +100,14 @@ pub(super) fn check_lost(
     let non_voters: BTreeSet<&str> = lost.difference(&silent).copied().collect();
     if !non_voters.is_empty() {
         let text = format!("cannot rebuild {cluster}: {} did not vote in it", names(&non_voters));
-        let next = "name only voters; `deployinator hosts remove HOST --reason WHY` removes other hosts once there is a majority again";
-        return Err(refusal::rejected(text, Some(next)));
+        let hint = "name only voters; `deployinator hosts remove HOST --reason WHY` removes other hosts once there is a majority again";
+        return Err(refusal::rejected(text, Some(hint)));
     }
     let unnamed: BTreeSet<&str> = silent.difference(&lost).copied().collect();
     if !unnamed.is_empty() {
         let text = format!("cannot rebuild {cluster}: no answer from {}, not named as lost", names(&unnamed));
-        let next = "bring it back, or name it with --lost if it is permanently gone";
-        return Err(refusal::rejected(text, Some(next)));
+        let hint = "bring it back, or name it with --lost if it is permanently gone";
+        return Err(refusal::rejected(text, Some(hint)));
     }
     Ok(())
 }

@@ -51,12 +51,13 @@ pub(super) async fn from_backup(
     backup: Backup,
 ) -> Result<(ClusterRecoverResponse, RecoveryRequest), Status> {
     let context = dispatcher.context();
-    let (about, ours) = (&backup.about, &context.settings.cluster.name);
-    let cluster = about.cluster.clone();
-    if about.name != ours.as_str() {
+    let metadata = &backup.header;
+    let ours = &context.settings.cluster.name;
+    let cluster = metadata.cluster.clone();
+    if metadata.name != ours.as_str() {
         let text = format!(
             "cannot rebuild {cluster}: the backup is of a cluster named {}, but this agent's cluster is named {ours}",
-            about.name
+            metadata.name
         );
         return Err(refusal::rejected(text, Some("use a backup of this cluster")));
     }
@@ -66,12 +67,12 @@ pub(super) async fn from_backup(
         None => None,
     };
     let mut addresses: BTreeSet<SocketAddr> = context.peers.all().into_iter().collect();
-    addresses.extend(about.voters.iter().map(|voter| voter.address));
+    addresses.extend(metadata.voters.iter().map(|voter| voter.address));
     let responses = survey_agents(dispatcher, membership.as_deref(), &cluster, addresses).await?;
     let is_outdated_learner = |log: &HoldsResponse| {
-        log.revision < about.revision.0 && log.voters.iter().all(|voter| voter.node != log.node)
+        log.revision < metadata.revision.0 && log.voters.iter().all(|voter| voter.node != log.node)
     };
-    if let Some(holder) = responses.values().find(|holds| holds.holds && !is_outdated_learner(holds)) {
+    if let Some(holder) = responses.values().find(|log| log.holds && !is_outdated_learner(log)) {
         let text = format!(
             "cannot rebuild {cluster}: {} still has its log at revision {}, which takes precedence over any backup",
             holder.host, holder.revision
@@ -81,14 +82,16 @@ pub(super) async fn from_backup(
             Some(if recovery.backup.is_some() { "omit --from" } else { "omit --adopt" }),
         ));
     }
-    let closes = other.as_ref().is_some_and(|other| !other.is_lost);
-    // An agent that is still in the lost cluster has not switched to the other one, and votes in neither.
+    let closes_superseded = other.as_ref().is_some_and(|other| !other.is_lost);
+    // Merge the responses for both clusters. An agent that answered for the lost cluster has not switched to this
+    // agent's cluster, so it is not an active voter of either.
     let responses: BTreeMap<SocketAddr, HoldsResponse> =
         responses.into_iter().chain(other.iter().flat_map(|other| other.responses.clone())).collect();
     let mut voters = voters(context, &backup, &responses)?;
-    // Closing a cluster needs a commit by its majority, so no further check is needed. A cluster that is not closed
-    // may have a majority that is unreachable from here, possibly of voters that the backup does not list.
-    if let Some(membership) = membership.as_deref().filter(|_| !closes) {
+    // If the recovery closes this agent's cluster, that takes a commit by its majority, so no further check is needed.
+    // Otherwise that cluster may still have a majority that is unreachable from here, possibly of voters that the
+    // backup does not list. The operator must name those voters as lost too.
+    if let Some(membership) = membership.as_deref().filter(|_| !closes_superseded) {
         let unreachable = unreachable_voters(context, membership, &backup, &responses).await?;
         voters.extend(unreachable.into_iter().map(|row| (false, row)));
     }
@@ -98,36 +101,46 @@ pub(super) async fn from_backup(
         lost_cluster: cluster.to_string(),
         host: context.settings.agent.host.to_string(),
         address: context.settings.agent.advertise.to_string(),
-        revision: about.revision.0,
-        acknowledged: about.revision.0,
+        revision: metadata.revision.0,
+        acknowledged: metadata.revision.0,
         voters,
-        taken_at_ms: Some(about.taken_at.0),
+        taken_at_ms: Some(metadata.taken_at.0),
         paused: active_rollouts(&backup.fleet),
         paused_system: super::active_system_rollout(&backup.fleet),
         replaces: other.as_ref().map(|other| other.cluster.to_string()).unwrap_or_default(),
         ..ClusterRecoverResponse::default()
     };
-    let (gone, by) = (recovery.lost.clone(), recovery.by.clone());
-    let gives_way = other.map(|other| other.cluster);
+    let lost_hosts = recovery.lost.clone();
+    let by = recovery.by.clone();
+    let superseded = other.map(|other| other.cluster);
     let replaced = match membership {
-        Some(membership) => closes.then(|| membership.link.node().state().borrow().clone()),
-        // A host that was reset may be waiting for lost hosts, so no cluster has adopted its services yet.
+        Some(membership) => closes_superseded.then(|| membership.link.node().state().borrow().clone()),
+        // This agent is in no cluster: after a reset it may still be waiting for the lost hosts to form one. No
+        // cluster has adopted its running services, so adopt them here.
         None => Some(adopt_own_host(context).map_err(|error| Status::internal(error.to_string()))?.into()),
     };
     Ok((
         response,
-        RecoveryRequest { from: cluster, replaced, backup: Some(backup), gives_way, closes, gone, by },
+        RecoveryRequest {
+            from: cluster,
+            replaced,
+            backup: Some(backup),
+            superseded,
+            closes_superseded,
+            lost_hosts,
+            by,
+        },
     ))
 }
 
-/// The backup's voters, and whether each responds with its disk intact. The flag says whether the host was that node
-/// when the backup was taken.
+/// The backup's voters, and whether each responds with its disk intact. The flag beside each row says whether that voter
+/// was its host's current Raft node when the backup was taken.
 fn voters(
     context: &Context,
     backup: &Backup,
     responses: &BTreeMap<SocketAddr, HoldsResponse>,
 ) -> Result<Vec<(bool, v1::RecoveredVoter)>, Status> {
-    let own_node = node_id(&context.settings.agent.host, &context.state.state().simple().to_string());
+    let own_node = node_id(&context.settings.agent.host, &context.state.uuid().simple().to_string());
     let own_node = own_node.map_err(|error| Status::internal(error.to_string()))?;
     // A host that is alive but has lost its log is not a lost host: it keeps its name and its work.
     let alive: BTreeSet<&str> =
@@ -137,23 +150,24 @@ fn voters(
         let host = crate::host_of(node)?;
         let known = backup.fleet.hosts.get(&host).and_then(|known| node_id(&host, &known.state).ok());
         let is_current = known.as_ref() == Some(&voter.node);
-        let (address, answers) = (voter.address.to_string(), alive.contains(node));
+        let address = voter.address.to_string();
+        let answers = alive.contains(node);
         Some((is_current, v1::RecoveredVoter { host: host.to_string(), address, answers, revision: 0 }))
     };
-    Ok(backup.about.voters.iter().filter_map(voter).collect())
+    Ok(backup.header.voters.iter().filter_map(voter).collect())
 }
 
 /// Another cluster that this agent is in.
 struct OtherCluster {
     cluster: ClusterId,
-    /// No reachable agent has any of its log. The operator must name the unreachable ones.
+    /// Whether no reachable agent has any of this cluster's log. The operator must then name its unreachable voters.
     is_lost: bool,
     /// The survey responses of that cluster's agents.
     responses: BTreeMap<SocketAddr, HoldsResponse>,
 }
 
-/// This agent's cluster, if it is not the lost one. It can be superseded if it is lost too, or if it has had no
-/// rollout, as after the loss of all disks.
+/// This agent's cluster, or `None` if that is the `lost` cluster itself. Fails unless the recovery may supersede this
+/// agent's cluster: it must be lost too, or have had no rollout, like a cluster that formed after all disks were lost.
 async fn other_cluster(
     dispatcher: &Dispatcher,
     membership: &Membership,
@@ -164,10 +178,10 @@ async fn other_cluster(
         return Ok(None);
     }
     let fleet = membership.link.node().state().borrow().clone();
-    // A cluster that has only adopted from its hosts knows less than a backup.
+    // A backup may replace a cluster that has only adopted what its hosts run, because the backup has more history.
     let has_only_adopted = membership.link.is_member() && !fleet.has_history();
-    let succeeds = membership.succession().predecessors.contains(lost) && !has_only_adopted;
-    if succeeds || !survey::here(membership).holds {
+    let is_successor = membership.succession().predecessors.contains(lost) && !has_only_adopted;
+    if is_successor || !survey::local_response(membership).holds {
         let responses = survey_agents(
             dispatcher,
             Some(membership),
@@ -177,13 +191,13 @@ async fn other_cluster(
         .await?;
         match responses.values().find(|response| response.holds) {
             None => return Ok(Some(OtherCluster { cluster: ours.clone(), is_lost: true, responses })),
-            Some(holder) if succeeds => {
+            Some(holder) if is_successor => {
                 let text = format!(
                     "cannot rebuild {lost}: it was already rebuilt as {ours}, and {} has that cluster's log",
                     holder.host
                 );
-                let next = "if that cluster has lost its majority, run `deployinator cluster recover --lost HOST --reason WHY`, without --from";
-                return Err(refusal::rejected(text, Some(next)));
+                let hint = "if that cluster has lost its majority, run `deployinator cluster recover --lost HOST --reason WHY`, without --from";
+                return Err(refusal::rejected(text, Some(hint)));
             }
             Some(_) => {}
         }
@@ -201,8 +215,8 @@ async fn other_cluster(
         let text = format!(
             "cannot rebuild {lost}: this agent is in another cluster, {ours}, in which {service} was rolled out"
         );
-        let next = "push to that cluster, or use an agent of the lost one";
-        return Err(refusal::rejected(text, Some(next)));
+        let hint = "push to that cluster, or use an agent of the lost one";
+        return Err(refusal::rejected(text, Some(hint)));
     }
     Ok(Some(OtherCluster { cluster: ours.clone(), is_lost: false, responses: BTreeMap::new() }))
 }

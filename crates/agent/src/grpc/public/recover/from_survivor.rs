@@ -18,14 +18,14 @@ use super::{
 };
 use crate::{
     grpc::public::{dispatch::Dispatcher, forwarded::Forwarded},
-    membership::recovery::{backup::About, survey, types::RecoveryRequest},
+    membership::recovery::{backup::BackupHeader, survey, types::RecoveryRequest},
 };
 
 /// The agent that should rebuild the cluster.
 pub(super) enum Survivor {
-    Here(Box<(ClusterRecoverResponse, RecoveryRequest)>),
+    Local(Box<(ClusterRecoverResponse, RecoveryRequest)>),
     /// Another agent, whose log is more complete.
-    At(SocketAddr),
+    Remote(SocketAddr),
 }
 
 /// Plans a recovery from the logs of the surviving voters.
@@ -40,28 +40,28 @@ pub(super) async fn from_survivor(
     let mut addresses: BTreeSet<SocketAddr> = membership.link.peers().all().into_iter().collect();
     addresses.extend(raft.members().into_values());
     let responses = survey_agents(dispatcher, Some(&membership), &cluster, addresses).await?;
-    let best = responses.iter().filter(|(_, holds)| holds.holds);
-    let best = best.max_by_key(|(_, holds)| (holds.term, holds.revision, &holds.host));
+    let best = responses.iter().filter(|(_, log)| log.holds);
+    let best = best.max_by_key(|(_, log)| (log.term, log.revision, &log.host));
     let Some((address, best)) = best else {
         let text = format!("cannot rebuild {cluster}: no reachable agent has any of its log");
-        let next = "start the agents whose disks survived, or add --adopt: the new cluster then keeps what the hosts run. If you have a backup, restore it afterwards with --from";
-        return Err(refusal::rejected(text, Some(next)));
+        let hint = "start the agents whose disks survived, or add --adopt: the new cluster then keeps what the hosts run. If you have a backup, restore it afterwards with --from";
+        return Err(refusal::rejected(text, Some(hint)));
     };
     let voters = voters(best, &responses);
     check_majority(&cluster, &responses)?;
     check_lost(&cluster, &voters, &recovery.lost)?;
-    if *address != membership.link.me() {
+    if *address != membership.link.own_address() {
         return match forwarded {
-            Forwarded::Not => Ok(Survivor::At(*address)),
+            Forwarded::Direct => Ok(Survivor::Remote(*address)),
             _ => Err(Status::unavailable(format!("{} now has a more complete log; try again", best.host))),
         };
     }
     let fleet = membership.link.node().state().borrow().clone();
-    let acknowledged = responses.values().map(|holds| holds.acknowledged).max().unwrap_or_default();
+    let acknowledged = responses.values().map(|log| log.acknowledged).max().unwrap_or_default();
     let response = ClusterRecoverResponse {
         lost_cluster: cluster.to_string(),
         host: membership.link.host().to_string(),
-        address: membership.link.me().to_string(),
+        address: membership.link.own_address().to_string(),
         revision: best.revision,
         acknowledged,
         voters,
@@ -73,30 +73,30 @@ pub(super) async fn from_survivor(
     // A lost voter that answers as another node was reset. It can enrol only once its old record is removed.
     let was_reset = |host: &&HostId| {
         let known = fleet.hosts.get(*host).and_then(|known| crate::node_id(host, &known.state).ok());
-        let mut answers = responses.values().filter(|holds| holds.host == host.as_str());
-        known.is_some_and(|known| answers.any(|holds| holds.node != known.as_str()))
+        let mut answers = responses.values().filter(|log| log.host == host.as_str());
+        known.is_some_and(|known| answers.any(|log| log.node != known.as_str()))
     };
-    let founding = RecoveryRequest {
+    let request = RecoveryRequest {
         from: cluster,
         backup: None,
-        gives_way: None,
-        closes: false,
+        superseded: None,
+        closes_superseded: false,
         replaced: None,
-        gone: recovery.lost.iter().filter(was_reset).cloned().collect(),
+        lost_hosts: recovery.lost.iter().filter(was_reset).cloned().collect(),
         by,
     };
-    Ok(Survivor::Here(Box::new((response, founding))))
+    Ok(Survivor::Local(Box::new((response, request))))
 }
 
 /// Plans a recovery from this learner's copy of the log, if that is at least as new as the backup. Up to release 0.4.0,
-/// a fleet of two needed a backup, and that command must keep working.
+/// a fleet of two hosts could only recover with `--from BACKUP`, so that form of the command must keep working.
 pub(super) async fn from_learner(
     dispatcher: &Dispatcher,
     recovery: &Recovery,
-    backup: &About,
+    backup: &BackupHeader,
 ) -> Result<Option<(ClusterRecoverResponse, RecoveryRequest)>, Status> {
     let Some(membership) = dispatcher.backend().handle.get() else { return Ok(None) };
-    let log = survey::here(&membership);
+    let log = survey::local_response(&membership);
     let voters = membership.link.voter_hosts();
     let is_newer = if *membership.link.cluster() == backup.cluster {
         log.revision >= backup.revision.0
@@ -113,26 +113,26 @@ pub(super) async fn from_learner(
         by: recovery.by.clone(),
         dry_run: recovery.dry_run,
         backup: None,
-        first: recovery.first.clone(),
+        first_message: recovery.first_message.clone(),
     };
-    let Survivor::Here(plan) = from_survivor(dispatcher, &without_backup, Forwarded::Not).await? else {
+    let Survivor::Local(plan) = from_survivor(dispatcher, &without_backup, Forwarded::Direct).await? else {
         return Ok(None);
     };
     let (response, request) = *plan;
-    Ok(Some((response, RecoveryRequest { gone: lost, ..request })))
+    Ok(Some((response, RecoveryRequest { lost_hosts: lost, ..request })))
 }
 
 /// The voting hosts, and whether each responds with its disk intact.
 fn voters(best: &HoldsResponse, responses: &BTreeMap<SocketAddr, HoldsResponse>) -> Vec<v1::RecoveredVoter> {
     let voter = |voter: &v1::HeldVoter| {
         let host = crate::host_of(&voter.node)?.to_string();
-        let holds = responses.values().find(|holds| holds.holds && holds.node == voter.node);
+        let log = responses.values().find(|log| log.holds && log.node == voter.node);
         // During a membership change the last set is the new one, which excludes removed nodes.
         let is_current = best.quorums.last().is_some_and(|set| set.nodes.contains(&voter.node));
         let row = v1::RecoveredVoter {
             address: voter.address.clone(),
-            answers: holds.is_some(),
-            revision: holds.map(|holds| holds.revision).unwrap_or_default(),
+            answers: log.is_some(),
+            revision: log.map(|log| log.revision).unwrap_or_default(),
             host,
         };
         Some((is_current, row))
@@ -147,14 +147,14 @@ fn check_majority(
 ) -> Result<(), Status> {
     let all: Vec<HoldsResponse> = responses.values().cloned().collect();
     let Some(leader) = survey::electable(&all) else { return Ok(()) };
-    let reachable = all.iter().filter(|holds| holds.holds).map(|holds| holds.host.as_str()).collect();
+    let reachable = all.iter().filter(|log| log.holds).map(|log| log.host.as_str()).collect();
     let text = format!(
         "cannot rebuild {cluster}: a majority of its voters is reachable and can elect {} (reachable: {}); nothing is lost",
         leader.host,
         names(&reachable)
     );
-    let next = "wait for them to elect a leader; check with `deployinator cluster show`";
-    Err(refusal::rejected(text, Some(next)))
+    let hint = "wait for them to elect a leader; check with `deployinator cluster show`";
+    Err(refusal::rejected(text, Some(hint)))
 }
 
 /// Forwards the recovery to the agent with the more complete log. A recovery from a backup is never forwarded.
@@ -163,8 +163,8 @@ pub(super) async fn forward_to(
     recovery: &Recovery,
     to: SocketAddr,
 ) -> Result<ClusterRecoverResponse, Status> {
-    let (first, warrant) = &recovery.first;
-    let channel = dispatcher.context().connections.to(to);
+    let (first, warrant) = &recovery.first_message;
+    let channel = dispatcher.context().connections.get(to);
     let request = Forwarded::ToMember.mark(tokio_stream::once(first.clone()), warrant.as_ref());
     Ok(DeployinatorClient::new(channel).cluster_recover(request).await?.into_inner())
 }
@@ -174,14 +174,14 @@ mod tests {
     use super::*;
 
     /// A node's address and survey response.
-    fn holds(port: u16, node: &str, sets: &[&str]) -> (SocketAddr, HoldsResponse) {
+    fn survey_response(port: u16, node: &str, sets: &[&str]) -> (SocketAddr, HoldsResponse) {
         let set = |nodes: &&str| v1::VoterSet { nodes: nodes.split(' ').map(str::to_owned).collect() };
         let quorums: Vec<_> = sets.iter().map(set).collect();
         let nodes: BTreeSet<&str> = sets.iter().flat_map(|nodes| nodes.split(' ')).collect();
         let voters = nodes.into_iter().map(|node| v1::HeldVoter { node: node.into(), ..Default::default() });
         let voters = voters.collect();
-        let holds = HoldsResponse { node: node.into(), holds: true, quorums, voters, ..Default::default() };
-        (SocketAddr::from(([127, 0, 0, 1], port)), holds)
+        let log = HoldsResponse { node: node.into(), holds: true, quorums, voters, ..Default::default() };
+        (SocketAddr::from(([127, 0, 0, 1], port)), log)
     }
 
     #[test]
@@ -189,8 +189,8 @@ mod tests {
         let joint = ["a.1 b.1 c.1", "a.2 b.1 c.1"];
         let silent = |answers: &[&str]| {
             let responses: BTreeMap<_, _> =
-                (1..).zip(answers).map(|(port, node)| holds(port, node, &joint)).collect();
-            let rows = voters(&holds(9, "b.1", &joint).1, &responses);
+                (1..).zip(answers).map(|(port, node)| survey_response(port, node, &joint)).collect();
+            let rows = voters(&survey_response(9, "b.1", &joint).1, &responses);
             assert_eq!(rows.len(), 3, "a row for each host: {rows:?}");
             rows.into_iter().filter(|row| !row.answers).map(|row| row.host).collect::<Vec<_>>()
         };

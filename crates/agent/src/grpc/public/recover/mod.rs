@@ -12,7 +12,7 @@ use api::{
 };
 use model::{
     HostId,
-    fleet::{Act, Fleet, Operator},
+    fleet::{Fleet, Mutation, Operator},
     forming::Record,
 };
 use ports::fault::Chain;
@@ -45,7 +45,7 @@ struct Recovery {
     dry_run: bool,
     backup: Option<Vec<u8>>,
     /// The first message as it was signed, and the signature.
-    first: (ClusterRecoverRequest, Option<v1::Warrant>),
+    first_message: (ClusterRecoverRequest, Option<v1::Warrant>),
 }
 
 pub(crate) async fn recover(
@@ -55,47 +55,49 @@ pub(crate) async fn recover(
     let forwarded = incoming.forwarded;
     incoming.audit.announce();
     let recovery = read(incoming).await?;
-    let (response, founding) = match &recovery.backup {
+    let (response, request) = match &recovery.backup {
         Some(file) => {
             let backup = backup::read(file).map_err(|error| unusable(&error))?;
-            match from_learner(dispatcher, &recovery, &backup.about).await? {
+            match from_learner(dispatcher, &recovery, &backup.header).await? {
                 Some(plan) => plan,
                 None => from_backup(dispatcher, &recovery, backup).await?,
             }
         }
-        None if recovery.first.0.adopt => from_hosts(dispatcher, &recovery).await?,
+        None if recovery.first_message.0.adopt => from_hosts(dispatcher, &recovery).await?,
         None => match from_survivor(dispatcher, &recovery, forwarded).await? {
-            Survivor::Here(here) => *here,
-            Survivor::At(address) => return forward_to(dispatcher, &recovery, address).await,
+            Survivor::Local(plan) => *plan,
+            Survivor::Remote(address) => return forward_to(dispatcher, &recovery, address).await,
         },
     };
     let record = state_file::read::<Record>(&dispatcher.context().state.forming());
     let record = record.map_err(|error| Status::internal(Chain(&error).to_string()))?.unwrap_or_default();
-    founding.check(&record).map_err(|error| rebuild_error(&error))?;
+    request.check(&record).map_err(|error| rebuild_error(&error))?;
     if recovery.dry_run {
         return Ok(response);
     }
-    if founding.closes {
+    if request.closes_superseded {
         // The superseded cluster refuses pushes from now on, and this proposal detects any earlier push.
-        dispatcher.propose(Act::GiveWay { to: founding.from.clone(), by: founding.by.clone() }, None).await?;
+        dispatcher
+            .propose(Mutation::MarkReplaced { to: request.from.clone(), by: request.by.clone() }, None)
+            .await?;
     }
-    let (reply, founded) = oneshot::channel();
+    let (reply, recovered) = oneshot::channel();
     let stopping = || Status::unavailable("this agent is stopping");
     dispatcher
         .backend()
         .requests
-        .send(FormingRequest::Recover(Box::new(founding), reply))
+        .send(FormingRequest::Recover(Box::new(request), reply))
         .await
         .map_err(|_| stopping())?;
-    let founded = founded.await.map_err(|_| stopping())?;
-    let Recovered { cluster, last } = founded.map_err(|error| rebuild_error(&error))?;
+    let recovered = recovered.await.map_err(|_| stopping())?;
+    let Recovered { cluster, last_revision: last } = recovered.map_err(|error| rebuild_error(&error))?;
     Ok(ClusterRecoverResponse { cluster: cluster.to_string(), revision: last.0, ..response })
 }
 
 fn rebuild_error(error: &RecoveryError) -> Status {
     let text = Chain(error).to_string();
-    match error.next() {
-        Some(next) => refusal::rejected(text, Some(next)),
+    match error.hint() {
+        Some(hint) => refusal::rejected(text, Some(hint)),
         None => Status::internal(text),
     }
 }
@@ -118,16 +120,23 @@ async fn read(
     let mut file = backup;
     while let Some(part) = incoming.message.message().await? {
         file.extend(part.backup);
-        if api::BACKUP_LIMIT_BYTES < file.len() {
+        if file.len() > api::BACKUP_LIMIT_BYTES {
             // Fail without waiting for the rest of the upload.
-            let (bytes, limit) = (file.len(), api::BACKUP_LIMIT_BYTES);
-            return Err(unusable(&backup::Unusable::TooLarge { bytes, limit }));
+            let bytes = file.len();
+            let limit = api::BACKUP_LIMIT_BYTES;
+            return Err(unusable(&backup::ReadError::TooLarge { bytes, limit }));
         }
     }
-    Ok(Recovery { lost, by, dry_run, backup: from_backup.then_some(file), first: (first, incoming.warrant) })
+    Ok(Recovery {
+        lost,
+        by,
+        dry_run,
+        backup: from_backup.then_some(file),
+        first_message: (first, incoming.warrant),
+    })
 }
 
-fn unusable(error: &backup::Unusable) -> Status {
+fn unusable(error: &backup::ReadError) -> Status {
     refusal::rejected(Chain(error).to_string(), None)
 }
 

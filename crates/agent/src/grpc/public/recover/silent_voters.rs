@@ -20,21 +20,23 @@ use crate::{
     membership::{handle::Membership, recovery::backup::Backup},
 };
 
-/// One row for each possible voter that has not confirmed that it has no log. `responses` has the confirmations.
+/// One row for each possible voter that is missing from `responses`, and so may still have the cluster's log.
 pub(super) async fn unreachable_voters(
     context: &Context,
     membership: &Membership,
     backup: &Backup,
     responses: &BTreeMap<SocketAddr, HoldsResponse>,
 ) -> Result<Vec<RecoveredVoter>, Status> {
-    let (ours, lost) = (membership.link.cluster(), &backup.about.cluster);
-    let (members, all) = (membership.link.peers().members(), membership.link.peers().all());
+    let ours = membership.link.cluster();
+    let lost = &backup.header.cluster;
+    let members = membership.link.peers().members();
+    let all = membership.link.peers().all();
     let responded: BTreeSet<&str> = responses.values().map(|response| response.host.as_str()).collect();
-    match silent(&members, &all, &responses.keys().copied().collect()) {
+    match silent_addresses(&members, &all, &responses.keys().copied().collect()) {
         Some(silent) => {
-            let now = context.inventory.list().await.unwrap_or_default();
-            let now = now.into_iter().map(|listed| (listed.address, listed.host)).collect();
-            rows(lost, &silent, &listed(before(backup), now, &responded), &responded)
+            let inventory = context.inventory.list().await.unwrap_or_default();
+            let inventory = inventory.into_iter().map(|listed| (listed.address, listed.host)).collect();
+            rows(lost, &silent, &hosts_by_address(hosts_in_backup(backup), inventory, &responded), &responded)
         }
         // The backup lists the voters.
         None if ours == lost => Ok(Vec::new()),
@@ -49,7 +51,7 @@ pub(super) async fn unreachable_voters(
 
 /// The possible voters that did not respond, out of the last known members or, if none are known, out of all listed
 /// hosts. `None` if no possible voter is known.
-fn silent(
+fn silent_addresses(
     members: &BTreeSet<SocketAddr>,
     all: &[SocketAddr],
     responses: &BTreeSet<SocketAddr>,
@@ -63,23 +65,23 @@ fn silent(
 }
 
 /// The host at each address when the backup was taken.
-fn before(backup: &Backup) -> BTreeMap<SocketAddr, HostId> {
+fn hosts_in_backup(backup: &Backup) -> BTreeMap<SocketAddr, HostId> {
     let hosts = backup.fleet.hosts.iter().map(|(host, known)| (known.address, host.clone()));
-    let voters = backup.about.voters.iter();
+    let voters = backup.header.voters.iter();
     let voters = voters.filter_map(|voter| Some((voter.address, crate::host_of(voter.node.as_str())?)));
     hosts.chain(voters).collect()
 }
 
-/// The best known host for each address. The inventory, `now`, takes precedence. A host that responded is dropped from
-/// `before`: if its old address is silent, another host may be there, which must not count as reachable.
-fn listed(
-    mut before: BTreeMap<SocketAddr, HostId>,
-    now: BTreeMap<SocketAddr, HostId>,
+/// The best known host for each address. The inventory takes precedence. A host that responded is dropped from
+/// `from_backup`: if its old address is silent, another host may be there, which must not count as reachable.
+fn hosts_by_address(
+    mut from_backup: BTreeMap<SocketAddr, HostId>,
+    inventory: BTreeMap<SocketAddr, HostId>,
     responded: &BTreeSet<&str>,
 ) -> BTreeMap<SocketAddr, HostId> {
-    before.retain(|_, host| !responded.contains(host.as_str()));
-    before.extend(now);
-    before
+    from_backup.retain(|_, host| !responded.contains(host.as_str()));
+    from_backup.extend(inventory);
+    from_backup
 }
 
 fn rows(
@@ -95,8 +97,8 @@ fn rows(
             "cannot rebuild {lost}: no answer from {}, a voter's address whose host name is unknown",
             unnamed.join(", ")
         );
-        let next = "bring it back; if it is permanently gone, add it to the inventory by name and pass it with --lost";
-        return Err(refusal::rejected(text, Some(next)));
+        let hint = "bring it back; if it is permanently gone, add it to the inventory by name and pass it with --lost";
+        return Err(refusal::rejected(text, Some(hint)));
     }
     let row = |(address, host): (&SocketAddr, &HostId)| RecoveredVoter {
         host: host.to_string(),
@@ -124,7 +126,7 @@ mod tests {
         let check = |members: &[u16], all: &[u16], responses: &[u16], expected: Option<&[u16]>| {
             let all: Vec<SocketAddr> = addresses(all).into_iter().collect();
             assert_eq!(
-                silent(&addresses(members), &all, &addresses(responses)),
+                silent_addresses(&addresses(members), &all, &addresses(responses)),
                 expected.map(addresses),
                 "{members:?} {responses:?}"
             );
@@ -143,36 +145,36 @@ mod tests {
         hosts.iter().map(named).collect()
     }
 
-    fn named(
+    fn silent_host_names(
         silent: &[u16],
         listed: &BTreeMap<SocketAddr, HostId>,
         responded: &[&str],
     ) -> Result<String, String> {
-        let found =
+        let result =
             rows(&"c1-x".parse().unwrap(), &addresses(silent), listed, &responded.iter().copied().collect());
-        let found = found.map_err(|status| status.message().to_owned())?;
-        Ok(found.iter().map(|row| row.host.as_str()).collect::<Vec<_>>().join(" "))
+        let result = result.map_err(|status| status.message().to_owned())?;
+        Ok(result.iter().map(|row| row.host.as_str()).collect::<Vec<_>>().join(" "))
     }
 
     #[test]
     fn a_silent_address_without_a_host_name_is_an_error() {
         let listed = names(&[(1, "a"), (2, "b"), (3, "c")]);
-        assert_eq!(named(&[1, 3], &listed, &[]).as_deref(), Ok("a c"));
-        let error = named(&[1, 9], &listed, &[]).unwrap_err();
+        assert_eq!(silent_host_names(&[1, 3], &listed, &[]).as_deref(), Ok("a c"));
+        let error = silent_host_names(&[1, 9], &listed, &[]).unwrap_err();
         assert!(error.contains("127.0.0.1:9, a voter's address"), "{error}");
     }
 
     #[test]
     fn old_address_of_moved_host_is_still_checked() {
-        let listed = |now: &[(u16, &str)]| {
-            listed(names(&[(1, "a"), (2, "b")]), names(now), &["a"].into_iter().collect())
+        let listed = |inventory: &[(u16, &str)]| {
+            hosts_by_address(names(&[(1, "a"), (2, "b")]), names(inventory), &["a"].into_iter().collect())
         };
         // The host is listed at the silent address, and responded from another.
-        assert_eq!(named(&[1, 2], &listed(&[(1, "a")]), &["a"]).as_deref(), Ok("b"));
+        assert_eq!(silent_host_names(&[1, 2], &listed(&[(1, "a")]), &["a"]).as_deref(), Ok("b"));
         // Another host is at that address now.
-        assert_eq!(named(&[1, 2], &listed(&[(1, "c")]), &["a"]).as_deref(), Ok("c b"));
+        assert_eq!(silent_host_names(&[1, 2], &listed(&[(1, "c")]), &["a"]).as_deref(), Ok("c b"));
         // Another host may be at that address.
-        let error = named(&[1, 2], &listed(&[]), &["a"]).unwrap_err();
+        let error = silent_host_names(&[1, 2], &listed(&[]), &["a"]).unwrap_err();
         assert!(error.contains("127.0.0.1:1, a voter's address"), "{error}");
     }
 }

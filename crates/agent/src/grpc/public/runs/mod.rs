@@ -1,4 +1,5 @@
-//! The calls for operators' commands. None is forwarded, so no other host can read a console or type into it.
+//! The calls behind the `run` command, which runs an operator's command on a host. They are never forwarded, so no
+//! other host can read the command's terminal or type into it.
 
 mod session;
 
@@ -17,7 +18,7 @@ use super::{
     dispatch::{Dispatcher, Incoming},
     routing::Streamed,
 };
-use crate::services::Running;
+use crate::services::RunningService;
 
 const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_COMMAND_BYTES: usize = 64 << 10;
@@ -66,10 +67,11 @@ async fn start(
 ) -> Result<Streamed<v1::RunResponse>, Status> {
     let Incoming { audit, caller, message: start, .. } = incoming;
     let context = dispatcher.context();
-    let (service, words) = (parse_service(&start.service)?, parse_command(&start.command)?);
+    let service = parse_service(&start.service)?;
+    let argv = parse_command(&start.command)?;
     let host = &context.settings.agent.host;
     let id = format!("{host}.{:012x}", rand::random::<u64>() >> 16);
-    audit.set_run(&start.service, &id, Some(&words));
+    audit.set_run(&start.service, &id, Some(&argv));
     if !start.host.is_empty() && start.host != host.as_str() {
         return Err(rejected(
             format!("this is the agent of {host}"),
@@ -79,7 +81,7 @@ async fn start(
     let running = allowed_service(dispatcher, &service)?;
     let command = Command {
         id,
-        words,
+        argv,
         by: caller.name,
         mode: match start.terminal {
             _ if start.detach => Mode::Detached,
@@ -99,7 +101,7 @@ async fn start(
     let task = tokio::spawn(async move {
         let started = host::runs::start(&running.world, &service, command).await;
         let (run, attachment) = started.map_err(|error| not_started(&service, &error))?;
-        Ok(Session::open(run, service, client, stop, |session| session.attend(attachment, input)))
+        Ok(Session::open(run, service, client, stop, |session| session.stream_io(attachment, input)))
     });
     task.await.map_err(|error| Status::internal(error.to_string()))?
 }
@@ -110,7 +112,7 @@ pub(super) async fn list(
 ) -> Result<v1::ListRunsResponse, Status> {
     let service = parse_service(&incoming.message.service)?;
     let runs = runs_of(dispatcher, &service)?.into_iter();
-    // `run --job --detach` takes a listed run as started.
+    // Hide job runs that have not started yet, because `run --job --detach` assumes that a listed run has started.
     let runs = runs.filter(|(run, status)| status.about.job.is_none() || run.has_started());
     Ok(v1::ListRunsResponse {
         runs: runs.map(|(run, status)| session::describe(&run, &service, status)).collect(),
@@ -132,7 +134,7 @@ async fn read(
             Some("start commands with --detach to read their output later"),
         ));
     }
-    let permit = dispatcher.context().stream_limits.reader()?;
+    let permit = dispatcher.context().stream_limits.log_reader()?;
     Ok(Session::open(run, service, client, dispatcher.context().stop.clone(), |session| async move {
         let _permit = permit;
         session.replay(follow).await
@@ -152,7 +154,7 @@ pub(super) async fn stop(
     Ok(session::describe(&run, &service, status))
 }
 
-fn allowed_service(dispatcher: &Dispatcher, service: &ServiceName) -> Result<Running, Status> {
+fn allowed_service(dispatcher: &Dispatcher, service: &ServiceName) -> Result<RunningService, Status> {
     let running = dispatcher.membership()?.services.borrow().get(service).cloned();
     let settings = dispatcher.context().configuration.settings();
     let Some((running, reloaded)) = running.zip(settings.services.get(service)) else {
@@ -161,8 +163,8 @@ fn allowed_service(dispatcher: &Dispatcher, service: &ServiceName) -> Result<Run
             Some("choose another host with --host"),
         ));
     };
-    // Check both the reloaded and the running settings, as either can be newer: a reload waits for a change to end,
-    // and a start reads the files without a reload.
+    // Check both the reloaded and the running settings, as either can be newer: a reload is not applied while the host
+    // is changing releases, and starting the service reads the configuration files even without a reload.
     let Some(forbidding) = [reloaded, &running.table.settings].into_iter().find(|it| !it.allows_run()) else {
         return Ok(running);
     };
@@ -171,8 +173,8 @@ fn allowed_service(dispatcher: &Dispatcher, service: &ServiceName) -> Result<Run
     } else {
         "it requires signatures"
     };
-    let next = format!("set service.{service}.run = true on that host, and reload its agent");
-    Err(rejected(format!("commands are disabled on this host, because {why}"), Some(&next)))
+    let hint = format!("set service.{service}.run = true on that host, and reload its agent");
+    Err(rejected(format!("commands are disabled on this host, because {why}"), Some(&hint)))
 }
 
 fn runs_of(
@@ -186,8 +188,8 @@ fn runs_of(
 /// Finds a run by searching the list of runs, so that a caller's id is never used as a path.
 fn find(dispatcher: &Dispatcher, service: &ServiceName, id: &str) -> Result<Run, Status> {
     let found = runs_of(dispatcher, service)?.into_iter().map(|(run, _)| run).find(|run| run.id() == id);
-    let next = format!("check the id: `deployinator runs list --service {service}`");
-    found.ok_or_else(|| rejected(format!("{service} has no such run on this host"), Some(&next)))
+    let hint = format!("check the id: `deployinator runs list --service {service}`");
+    found.ok_or_else(|| rejected(format!("{service} has no such run on this host"), Some(&hint)))
 }
 
 fn parse_service(name: &str) -> Result<ServiceName, Status> {
@@ -207,7 +209,7 @@ fn parse_command(bytes: &[u8]) -> Result<Vec<String>, Status> {
 }
 
 fn not_started(service: &ServiceName, error: &RunError) -> Status {
-    let next = match error {
+    let hint = match error {
         RunError::NoRelease => "push a release first, or choose another host with --host".into(),
         RunError::BelowFloor | RunError::FloorUnknown => "choose another host with --host, or admit this one".into(),
         RunError::TooMany => format!("wait, or stop one of them: `deployinator runs list --service {service}`"),
@@ -215,7 +217,7 @@ fn not_started(service: &ServiceName, error: &RunError) -> Status {
         RunError::Empty | RunError::Start(_) => "name a program in the service's PATH, or a path relative to the release; for shell syntax, use sh -c. If the program is not the cause, run `deployinatord check` on that host".into(),
         RunError::Ledger(_) | RunError::Prepare(_) => "run `deployinatord check` on that host".into(),
     };
-    rejected(Chain(error).to_string(), Some(&next))
+    rejected(Chain(error).to_string(), Some(&hint))
 }
 
 fn unreadable(error: &io::Error) -> Status {

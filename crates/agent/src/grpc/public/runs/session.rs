@@ -8,7 +8,7 @@ use api::{
 };
 use model::ServiceName;
 use ports::supervisor::Exit;
-use supervisor::runs::{About, Attachment, Run, Status as RunStatus, Stream, Window};
+use supervisor::runs::{Attachment, Run, RunInfo, Status as RunStatus, Stream, Window};
 use tokio::{sync::mpsc, time::sleep};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
@@ -21,7 +21,7 @@ use crate::grpc::{
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// A slow caller blocks the command, instead of filling the agent's memory.
+/// The queue is short, so that a slow caller blocks the command instead of filling the agent's memory.
 const QUEUED_CHUNKS: usize = 4;
 
 /// The caller of a session.
@@ -32,7 +32,7 @@ pub(super) struct Client {
 
 impl Client {
     pub(super) fn of<M>(call: Call, request: &Request<M>) -> Self {
-        let suspendable = request.extensions().get::<RemoteEnd>().map(|end| end.suspendable.clone());
+        let suspendable = request.extensions().get::<RemoteEnd>().map(|remote| remote.suspendable.clone());
         Self { role: RoleWatch::new(call, request), suspendable: suspendable.unwrap_or_default() }
     }
 }
@@ -72,7 +72,7 @@ impl Session {
 
     /// Streams a new command's I/O. Cancelling the future closes an attached command's output, which makes its keeper
     /// stop the command.
-    pub(super) async fn attend(self, attachment: Option<Attachment>, requests: Input) -> io::Result<()> {
+    pub(super) async fn stream_io(self, attachment: Option<Attachment>, requests: Input) -> io::Result<()> {
         self.send_status(self.run.status()?).await?;
         let Some(Attachment { input, output, errors }) = attachment else { return Ok(()) };
         // Input errors are ignored: they only mean that the command has exited or the caller has disconnected.
@@ -85,7 +85,7 @@ impl Session {
     pub(super) async fn replay(self, follow: bool) -> io::Result<()> {
         let mut offset = 0;
         loop {
-            // Read before the output, so that the last lines before an exit are not missed.
+            // Read the status before the output, so that the last lines before an exit are not missed.
             let status = self.run.status()?;
             let (start, chunk) = self.run.read_output(offset)?;
             if start != offset {
@@ -153,7 +153,7 @@ pub(super) fn window(size: v1::RunWindow) -> Window {
 }
 
 pub(super) fn describe(run: &Run, service: &ServiceName, status: RunStatus) -> v1::RunStatus {
-    let About { release, command, by, began_ms, detached, job, .. } = status.about;
+    let RunInfo { release, command, by, began_ms, detached, job, .. } = status.about;
     v1::RunStatus {
         run: run.id(),
         service: service.to_string(),
@@ -168,7 +168,8 @@ pub(super) fn describe(run: &Run, service: &ServiceName, status: RunStatus) -> v
             Some(Exit::Signal(signal)) => Some(128 + signal.unsigned_abs()),
             Some(Exit::Unknown) | None => None,
         },
-        // Clients that do not know `timed_out` must not take exit code 0 for success.
+        // A timeout also sets `stopped`, so that a client that does not know `timed_out` does not mistake exit code 0
+        // for success.
         stopped: status.stopped || status.timed_out,
         job: job.map(|grant| grant.job.to_string()).unwrap_or_default(),
         timed_out: status.timed_out,

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use tokio_stream::StreamExt as _;
 use tonic::{Request, Response, Status, Streaming};
 
-use self::sender::{Gone, Sender};
+use self::sender::{Disconnected, Sender};
 use super::{
     answers::service_name,
     dispatch::{Dispatcher, Incoming},
@@ -34,12 +34,12 @@ use crate::{
 const REPLICA_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The lifetime of a stream whose replica was stale from the start.
 const STALE_STREAM_LIFETIME: Duration = Duration::from_secs(10);
-/// How long to wait for this replica to see a rollout that another agent accepted. It leaves the caller time to try
-/// another agent.
+/// How long to wait for this replica to see a rollout that another agent accepted. The wait is short, so that the
+/// caller still has time to try another agent.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Routes a stream, which keeps a permit until it ends, even if it is forwarded. `local` owns its permit, so that
-/// dropping a stalled reader frees the permit while the connection stays open.
+/// Serves a stream locally or forwards it. Either way, the stream holds a watcher permit until it ends. The `local`
+/// handler is given the permit, so that it can release it when it drops a stalled reader whose connection stays open.
 async fn route_stream<M, T, P, H>(
     dispatcher: &Dispatcher,
     incoming: &Incoming<M>,
@@ -54,17 +54,18 @@ where
 {
     let permit = Arc::new(dispatcher.context().stream_limits.watcher()?);
     let forward = |member, request| {
-        let (response, permit) = (forward(member, request), permit.clone());
+        let response = forward(member, request);
+        let permit = permit.clone();
         async move {
             let stream = response.await?.into_inner().map(move |item| {
-                let _kept = &permit;
+                let _permit = &permit;
                 item
             });
             Ok::<Streamed<T>, Status>(Box::pin(stream))
         }
     };
-    let kept = permit.clone();
-    dispatcher.route(incoming, forward, |membership, _| local(membership, kept)).await
+    let local_permit = permit.clone();
+    dispatcher.route(incoming, forward, |membership, _| local(membership, local_permit)).await
 }
 
 pub(crate) async fn events(
@@ -86,15 +87,16 @@ fn local_events(
     let service = api::service(request.service.as_deref())?;
     if let Some(service) = &service {
         let fleet = membership.link.node().state().borrow().clone();
-        let named = fleet.events.iter().any(|event| event.service.as_ref() == Some(service));
-        if !named {
+        let has_events = fleet.events.iter().any(|event| event.service.as_ref() == Some(service));
+        if !has_events {
             // A service that no host declares may still have past events.
             find_service(&fleet, service)?;
         }
     }
     let (sender, stream) = Sender::stream();
     let from = request.after.unwrap_or_default();
-    let (resumed, follow) = (request.after.is_some(), request.follow);
+    let resumed = request.after.is_some();
+    let follow = request.follow;
     let with_system = request.with_system;
     let is_wanted = move |event: &Event| match &service {
         Some(_) => event.service == service,
@@ -114,8 +116,8 @@ async fn send_events(
     mut cursor: Cursor,
     resumed: bool,
     follow: bool,
-    to: &Sender<v1::EventsResponse>,
-) -> Result<(), Gone> {
+    sender: &Sender<v1::EventsResponse>,
+) -> Result<(), Disconnected> {
     let mut state = membership.link.node().state();
     let mut resumed = resumed;
     let replica = Replica::of(membership);
@@ -123,7 +125,7 @@ async fn send_events(
     loop {
         let NewEvents { gap, events, revision } = NewEvents::since(&state.borrow_and_update(), cursor);
         if let Some(gap) = gap.filter(|_| resumed) {
-            to.send(v1::EventsResponse { item: Some(events_response::Item::Gap(gap)) }).await?;
+            sender.send(v1::EventsResponse { item: Some(events_response::Item::Gap(gap)) }).await?;
         }
         // From here on the stream must be complete, so a reader that falls behind is sent a gap.
         resumed = true;
@@ -131,7 +133,7 @@ async fn send_events(
             cursor = cursor_of(&event);
             if is_wanted(&event) {
                 let item = Some(events_response::Item::Event((&*event).into()));
-                to.send(v1::EventsResponse { item }).await?;
+                sender.send(v1::EventsResponse { item }).await?;
             }
         }
         cursor = cursor.max(Cursor::end_of(revision));
@@ -139,9 +141,9 @@ async fn send_events(
             return Ok(());
         }
         tokio::select! {
-            () = to.closed() => return Err(Gone),
+            () = sender.closed() => return Err(Disconnected),
             changed = state.changed() => if changed.is_err() { return Ok(()) },
-            _ = checks.tick() => if replica.is_outdated(membership) { return to.lost().await },
+            _ = checks.tick() => if replica.is_outdated(membership) { return sender.fail_outdated().await },
         }
     }
 }
@@ -160,7 +162,7 @@ impl Replica {
     }
 
     fn is_outdated(&self, membership: &Membership) -> bool {
-        !membership.link.is_member() && (self.was_current || STALE_STREAM_LIFETIME < self.started.elapsed())
+        !membership.link.is_member() && (self.was_current || self.started.elapsed() > STALE_STREAM_LIFETIME)
     }
 }
 
@@ -187,7 +189,7 @@ fn cursor_of(event: &Event) -> Cursor {
 }
 
 fn gap(fleet: &Fleet, cursor: Cursor) -> Option<Gap> {
-    let lost = cursor.revision < fleet.forgotten.0;
+    let lost = cursor.revision < fleet.last_evicted.0;
     let first = fleet.events.front().filter(|_| lost)?;
     Some(Gap { resumes_at: Some(cursor_of(first)) })
 }
@@ -215,7 +217,7 @@ async fn local_watch(
     let before = Cursor::end_of(Revision(rollout.0.saturating_sub(1)));
     let from = request.after.unwrap_or(before);
     let services = outcome::services(&membership.link.node().state().borrow(), &service, rollout);
-    let watcher = Watcher { dispatcher: dispatcher.clone(), membership, services, rollout, to: sender };
+    let watcher = Watcher { dispatcher: dispatcher.clone(), membership, services, rollout, sender };
     tokio::spawn(async move {
         // Ends when the client disconnects or has received the outcome.
         let _ = watcher.run(from).await;
@@ -224,8 +226,8 @@ async fn local_watch(
     Ok(stream)
 }
 
-/// The requested rollout, or else the active or last one (not the rollback that it caused). The replica catches up
-/// first, so that a push or abort that another agent has just accepted is not missed.
+/// Finds rollout `id`. Without an id, finds the active or last rollout, skipping a rollback that this rollout caused.
+/// The replica catches up first, so that a push or abort that another agent has just accepted is not missed.
 async fn find_rollout(
     dispatcher: &Dispatcher,
     membership: &Membership,
@@ -238,7 +240,8 @@ async fn find_rollout(
     let required = match (id, newest) {
         // The leader knows every rollout that was accepted before the query.
         (_, Ok(newest)) if has_leader => newest.revision,
-        // A rollout's id is the revision that created it. Later changes to it count too.
+        // A rollout's id is the revision that created it. If a later revision is known, wait for that one, because it
+        // may have changed the rollout.
         (Some(id), newest) => newest.map_or(id.0, |newest| newest.revision.max(id.0)),
         (None, newest) => newest?.revision,
     };
@@ -247,15 +250,15 @@ async fn find_rollout(
     let fleet = state.borrow().clone();
     // A lagging replica would report a new rollout as missing, or return an earlier one's outcome. Without a leader,
     // the replica's last rollout is the best available.
-    let misleads = id.map_or(has_leader, |id| has_leader || fleet.revision.0 < id.0);
-    if fleet.revision.0 < required && misleads {
+    let would_mislead = id.map_or(has_leader, |id| has_leader || fleet.revision.0 < id.0);
+    if fleet.revision.0 < required && would_mislead {
         let stale = if has_leader { None } else { Some(stale(membership).await) };
         return Err(refusals::behind(fleet.revision, Revision(required), stale.as_ref()));
     }
-    let known = find_service(&fleet, service)?;
+    let record = find_service(&fleet, service)?;
     let found = match id {
-        Some(id) => known.rollouts.get(&id).map(|rollout| rollout.id),
-        None => known.default_rollout(),
+        Some(id) => record.rollouts.get(&id).map(|rollout| rollout.id),
+        None => record.default_rollout(),
     };
     found.ok_or_else(|| match id {
         Some(id) => refusals::no_such_rollout(service, id),
@@ -269,17 +272,19 @@ struct Watcher {
     /// A joint push has several services, in the order given.
     services: Vec<ServiceName>,
     rollout: RolloutId,
-    to: Sender<v1::WatchResponse>,
+    sender: Sender<v1::WatchResponse>,
 }
 
 impl Watcher {
-    async fn run(&self, mut cursor: Cursor) -> Result<(), Gone> {
+    async fn run(&self, mut cursor: Cursor) -> Result<(), Disconnected> {
         let mut state = self.membership.link.node().state();
-        let is_joint = 1 < self.services.len();
+        let is_joint = self.services.len() > 1;
         let only = self.services.first().filter(|_| !is_joint);
-        let (dispatcher, service) = (self.dispatcher.clone(), only.map(ToString::to_string));
+        let dispatcher = self.dispatcher.clone();
+        let service = only.map(ToString::to_string);
         let fetch = move || {
-            let (dispatcher, service) = (dispatcher.clone(), service.clone());
+            let dispatcher = dispatcher.clone();
+            let service = service.clone();
             async move { dispatcher.own_status(service).await }
         };
         let mut statuses = self.dispatcher.backend().status_cache.subscribe(
@@ -298,7 +303,7 @@ impl Watcher {
         loop {
             let (NewEvents { gap, events, revision }, ended) = {
                 let fleet = state.borrow_and_update();
-                (NewEvents::since(&fleet, cursor), outcome::of_all(&fleet, &self.services, self.rollout))
+                (NewEvents::since(&fleet, cursor), outcome::combined(&fleet, &self.services, self.rollout))
             };
             let was_gap = gap.is_some();
             if let Some(gap) = gap {
@@ -319,25 +324,26 @@ impl Watcher {
                 return self.send(Item::Ended(ended)).await;
             }
             tokio::select! {
-                () = self.to.closed() => return Err(Gone),
+                () = self.sender.closed() => return Err(Disconnected),
                 changed = state.changed() => if changed.is_err() { return Ok(()) },
                 status = statuses.next(Revision(cursor.revision)) => self.send_status(Some(status)).await?,
-                _ = checks.tick() => if replica.is_outdated(&self.membership) { return self.to.lost().await },
+                _ = checks.tick() => if replica.is_outdated(&self.membership) { return self.sender.fail_outdated().await },
             }
         }
     }
 
-    async fn send_status(&self, status: Option<Arc<v1::StatusResponse>>) -> Result<(), Gone> {
+    async fn send_status(&self, status: Option<Arc<v1::StatusResponse>>) -> Result<(), Disconnected> {
         let Some(status) = status else { return Ok(()) };
-        let picture = || {
+        let snapshot = || {
             let services = self.services.iter().filter_map(|name| status.service(name.as_str()).cloned());
             let (mut system, services): (Vec<_>, Vec<_>) = services.partition(v1::ServiceStatus::is_system);
+            // `Picture` is the API's name for a status snapshot.
             Item::Picture(v1::StatusResponse { services, system: system.pop(), ..(*status).clone() })
         };
-        self.to.send_alone(|| v1::WatchResponse { item: Some(picture()) }).await
+        self.sender.send_when_empty(|| v1::WatchResponse { item: Some(snapshot()) }).await
     }
 
-    async fn send(&self, item: Item) -> Result<(), Gone> {
-        self.to.send(v1::WatchResponse { item: Some(item) }).await
+    async fn send(&self, item: Item) -> Result<(), Disconnected> {
+        self.sender.send(v1::WatchResponse { item: Some(item) }).await
     }
 }

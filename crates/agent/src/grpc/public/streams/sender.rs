@@ -23,7 +23,7 @@ const QUEUE_CAPACITY: usize = 64;
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The reader is gone, so the stream ends.
-pub(super) struct Gone;
+pub(super) struct Disconnected;
 
 /// The sending half of a response stream.
 pub(super) struct Sender<T> {
@@ -46,36 +46,36 @@ impl<T: Send + 'static> Sender<T> {
         (Self { queue, stalled }, Box::pin(ReceiverStream::new(receiver).chain(last)))
     }
 
-    pub(super) async fn send(&self, item: T) -> Result<(), Gone> {
+    pub(super) async fn send(&self, item: T) -> Result<(), Disconnected> {
         match self.queue.send_timeout(Ok(item), STALL_TIMEOUT).await {
             Ok(()) => Ok(()),
-            Err(SendTimeoutError::Closed(_)) => Err(Gone),
+            Err(SendTimeoutError::Closed(_)) => Err(Disconnected),
             Err(SendTimeoutError::Timeout(_)) => Err(self.mark_stalled()),
         }
     }
 
     /// Sends a large item once the queue is empty, because a queue of large items would use too much memory.
-    pub(super) async fn send_alone(&self, item: impl FnOnce() -> T) -> Result<(), Gone> {
+    pub(super) async fn send_when_empty(&self, item: impl FnOnce() -> T) -> Result<(), Disconnected> {
         let mut free = self.queue.capacity();
         while free < QUEUE_CAPACITY {
             // Wait for one item at a time, so that a slow reader is not mistaken for a stalled one.
             free += 1;
             let reserved = timeout(STALL_TIMEOUT, self.queue.reserve_many(free)).await;
-            drop(reserved.map_err(|_| self.mark_stalled())?.map_err(|_| Gone)?);
+            drop(reserved.map_err(|_| self.mark_stalled())?.map_err(|_| Disconnected)?);
         }
         self.send(item()).await
     }
 
-    fn mark_stalled(&self) -> Gone {
+    fn mark_stalled(&self) -> Disconnected {
         self.stalled.store(true, Ordering::Release);
-        Gone
+        Disconnected
     }
 
     /// Ends a stream whose replica is outdated.
-    pub(super) async fn lost(&self) -> Result<(), Gone> {
-        let lost = Status::unavailable("this agent has lost contact with its cluster; try again");
-        let _ = self.queue.send_timeout(Err(lost), STALL_TIMEOUT).await;
-        Err(Gone)
+    pub(super) async fn fail_outdated(&self) -> Result<(), Disconnected> {
+        let status = Status::unavailable("this agent has lost contact with its cluster; try again");
+        let _ = self.queue.send_timeout(Err(status), STALL_TIMEOUT).await;
+        Err(Disconnected)
     }
 
     pub(super) async fn closed(&self) {
@@ -93,9 +93,9 @@ mod tests {
     async fn a_large_item_waits_until_the_queue_is_empty() {
         let (sender, mut stream) = Sender::stream();
         assert!(sender.send(1).await.is_ok() && sender.send(2).await.is_ok());
-        let mut large = std::pin::pin!(sender.send_alone(|| 3));
+        let mut large = std::pin::pin!(sender.send_when_empty(|| 3));
         for before in [1, 2] {
-            assert!((&mut large).now_or_never().is_none(), "it is queued behind {before}");
+            assert!((&mut large).now_or_never().is_none(), "the large item should wait behind {before}");
             assert_eq!(stream.next().await.unwrap().unwrap(), before);
         }
         assert!(large.await.is_ok());

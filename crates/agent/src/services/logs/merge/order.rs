@@ -18,7 +18,7 @@ use api::v1::logs_response::Item;
 use super::{Arrival, first_time, split_front};
 
 /// How long a new line is held back: the interval at which hosts poll their files, and as much again for the network.
-const HOLD: Duration = Duration::from_millis(400);
+const REORDER_DELAY: Duration = Duration::from_millis(400);
 /// How long a host's backlog may keep the others waiting.
 const WAIT_BUDGET: Duration = Duration::from_secs(3);
 /// The wait budget that a host regains with each item. A long backlog stays in order, but a slow host cannot stall the others.
@@ -68,7 +68,7 @@ impl Order {
         if self.sources.len() <= arrival.source {
             self.sources.resize_with(arrival.source + 1, Source::default);
         }
-        self.change(arrival.source, |source| {
+        self.update_source(arrival.source, |source| {
             let ends_backlog = matches!(&arrival.item, Item::Host(host) if host.current || !host.reached);
             source.backlog += usize::from(source.wait_budget.is_some());
             source.wait_budget = source
@@ -92,7 +92,7 @@ impl Order {
         let &(_, number) = self.by_time.first()?;
         let next = self.by_time.iter().nth(1).copied().filter(|_| self.merges_by_time);
         let is_older = |time| next.is_none_or(|next| (Some(time), number) < next);
-        self.change(number, |source| {
+        self.update_source(number, |source| {
             if let Item::Lines(batch) = &mut source.queue.front_mut()?.1.item {
                 let front = split_front(batch, is_older);
                 if !batch.lines.is_empty() {
@@ -115,7 +115,7 @@ impl Order {
     }
 
     /// Deducts `time` from the wait budget of each source that delayed other sources' lines.
-    pub(super) fn waited(&mut self, time: Duration) {
+    pub(super) fn record_wait(&mut self, time: Duration) {
         if self.by_time.is_empty() {
             return;
         }
@@ -127,7 +127,7 @@ impl Order {
     }
 
     /// Changes a source, and updates the indexes.
-    fn change<T>(&mut self, number: usize, change: impl FnOnce(&mut Source) -> T) -> T {
+    fn update_source<T>(&mut self, number: usize, change: impl FnOnce(&mut Source) -> T) -> T {
         let source = &mut self.sources[number];
         if let Some((time, deadline)) = source.head(self.hold_limit_bytes, self.merges_by_time) {
             self.by_time.remove(&(time, number));
@@ -155,11 +155,11 @@ impl Source {
         let time = match &arrival.item {
             Item::Lines(batch) if merges_by_time => Some(first_time(batch)),
             // Ties are broken by source number.
-            Item::Lines(_) | Item::Gap(_) if !merges_by_time && 0 < self.backlog => Some(0),
+            Item::Lines(_) | Item::Gap(_) if !merges_by_time && self.backlog > 0 => Some(0),
             Item::Lines(_) | Item::Gap(_) | Item::Host(_) => None,
         };
         let is_held = self.backlog == 0 && self.bytes <= hold_limit_bytes;
-        Some((time, if is_held { *arrived + HOLD } else { *arrived }))
+        Some((time, if is_held { *arrived + REORDER_DELAY } else { *arrived }))
     }
 }
 
@@ -208,7 +208,7 @@ mod tests {
         }
 
         fn advance(&mut self, time: Duration) -> Vec<u64> {
-            self.order.waited(time);
+            self.order.record_wait(time);
             self.now += time;
             let lines = |item| if let Item::Lines(batch) = item { batch.lines } else { Vec::new() };
             std::iter::from_fn(|| self.order.pop(self.now))
@@ -254,19 +254,19 @@ mod tests {
     fn an_older_line_overtakes_one_that_is_held_back() {
         let mut fixture = Fixture::following();
         fixture.lines(0, &[20]);
-        assert!(fixture.advance(HOLD / 2).is_empty());
+        assert!(fixture.advance(REORDER_DELAY / 2).is_empty());
         fixture.lines(1, &[10, 30]);
-        assert_eq!(fixture.advance(HOLD / 2), [10, 20]);
-        assert_eq!(fixture.advance(HOLD / 2), [30]);
+        assert_eq!(fixture.advance(REORDER_DELAY / 2), [10, 20]);
+        assert_eq!(fixture.advance(REORDER_DELAY / 2), [30]);
     }
 
     #[test]
     fn a_new_host_with_a_clock_far_ahead_is_not_starved() {
         let mut fixture = Fixture::following();
         fixture.lines(2, &[u64::MAX]);
-        fixture.advance(HOLD / 2);
+        fixture.advance(REORDER_DELAY / 2);
         fixture.lines(0, &[1]);
-        assert_eq!(fixture.advance(HOLD / 2), [1, u64::MAX]);
+        assert_eq!(fixture.advance(REORDER_DELAY / 2), [1, u64::MAX]);
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use api::Exit;
 use model::HostId;
-use provision::{Session, collect_all, facts::Host, if_gone, join, setup::check_departure};
+use provision::{Session, collect_all, facts::Host, join, lost_host_hint, setup::check_departure};
 
 use crate::{
     args::{Destination, Uninstall},
@@ -17,14 +17,14 @@ pub(super) struct Target {
     /// Stored separately, because an interrupted run may have deleted the file that names the host.
     pub(super) name: HostId,
     pub(super) host: Host,
-    /// Otherwise it has left the fleet, and another machine may have taken its name.
+    /// Whether it is still in the fleet. If not, another machine may have taken its name.
     pub(super) is_current: bool,
 }
 
 pub(super) struct Plan {
     pub(super) targets: Vec<Target>,
     pub(super) is_whole_fleet: bool,
-    /// Hosts of a fleet without a majority that `--all` cannot reach.
+    /// The hosts that `--all` skips because SSH cannot reach them. Hosts are skipped only if the fleet has no majority.
     pub(super) unreached: Vec<HostId>,
     /// The effects, for the confirmation and the dry run.
     pub(super) effects: Vec<String>,
@@ -41,7 +41,8 @@ pub(super) async fn plan(session: &Session, args: &Uninstall) -> Result<Plan, Fa
         others.is_empty() && session.members.iter().flatten().all(|(name, _)| is_target(name));
     let mut effects = Vec::new();
     if is_whole_fleet {
-        // Without a cluster to ask, only the hosts' own lists show a host that another machine has added.
+        // A host may have been added from another admin's machine. If the cluster does not answer, only the inventories
+        // in the hosts' configuration reveal it.
         let listed = targets
             .iter()
             .flat_map(|it| it.host.facts.files.listed_hosts())
@@ -59,7 +60,7 @@ pub(super) async fn plan(session: &Session, args: &Uninstall) -> Result<Plan, Fa
         });
     } else {
         session.require_cluster()?;
-        // The lists on the other hosts are updated afterwards, so they must be reachable.
+        // The remaining hosts must be reachable, because their inventories are updated afterwards.
         let others = session.inspect_recorded(&others)?;
         for front in others.iter().filter(|host| host.facts.caddy.sites().next().is_some()) {
             provision::caddy::reload::warn(session, front);
@@ -67,7 +68,7 @@ pub(super) async fn plan(session: &Session, args: &Uninstall) -> Result<Plan, Fa
         for target in &targets {
             effects.extend(effects_of(session, target, &others));
             for site in
-                target.host.facts.caddy.sites().filter(|site| is_elsewhere(site.service.as_str(), &others))
+                target.host.facts.caddy.sites().filter(|site| runs_elsewhere(site.service.as_str(), &others))
             {
                 if let Some(warning) = check_departure(session, &target.host, &site, &others).await? {
                     let next = format!(
@@ -76,7 +77,8 @@ pub(super) async fn plan(session: &Session, args: &Uninstall) -> Result<Plan, Fa
                     );
                     let own = session.addresses(&target.host).await;
                     for domain in &site.domains {
-                        // It may be the active holder of a floating address.
+                        // Refuse while the domain resolves to this host, which may be the active holder of a floating
+                        // address.
                         if !provision::resolve(&domain.to_string()).await.is_disjoint(&own) {
                             return Err(target.host.refusal(&format!("{domain} still points to it"), &next));
                         }
@@ -87,7 +89,7 @@ pub(super) async fn plan(session: &Session, args: &Uninstall) -> Result<Plan, Fa
         }
     }
     for front in targets.iter().filter(|it| it.host.facts.caddy.sites().next().is_some()) {
-        // Caddy also sends its frames when it stops.
+        // A reload closes WebSocket connections, and so does stopping Caddy, so the reload warning applies here too.
         if !is_whole_fleet || !front.host.facts.caddy.is_ours() {
             provision::caddy::reload::warn(session, &front.host);
         }
@@ -122,24 +124,28 @@ fn targets(session: &Session, args: &Uninstall) -> Result<(Vec<Target>, Vec<Host
         session.check_all_recorded()?;
         named.extend(session.current_hosts().into_iter().map(|it| (Some(it.name), it.ssh)));
     }
-    let (ca, mut results, mut unreached) = (session.local.ca_certificate()?, Vec::new(), Vec::new());
+    let ca = session.local.ca_certificate()?;
+    let mut results = Vec::new();
+    let mut unreached = Vec::new();
     for (name, ssh) in named {
         match (session.inspect(&ssh, None), name) {
             (Ok(host), name) => results.push(target(session, host, name, ca.as_deref())),
-            // `hosts remove` needs a majority.
+            // Skip the unreachable host: the usual remedy, `hosts remove`, does not work without a majority.
             (Err(failure), Some(name)) if args.all && session.members.is_err() => {
                 warn(&failure.text);
                 unreached.push(name);
             }
-            (Err(failure), name) => results.push(Err(without_host(failure, name.as_ref()))),
+            (Err(failure), name) => results.push(Err(with_missing_host_hint(failure, name.as_ref()))),
         }
     }
-    let (mut targets, mut seen) = (collect_all(results.into_iter())?, BTreeSet::new());
+    let mut targets = collect_all(results.into_iter())?;
+    let mut seen = BTreeSet::new();
     targets.retain(|it| !it.is_current || seen.insert(it.name.clone()));
     Ok((targets, unreached))
 }
 
-/// `recorded` is the name under which the fleet's folder has this SSH destination.
+/// Checks that `host` belongs to this fleet, and builds its [`Target`]. `recorded` is the host name that the local
+/// fleet record has for its SSH destination.
 fn target(
     session: &Session,
     host: Host,
@@ -161,9 +167,9 @@ fn target(
     })
 }
 
-fn without_host(failure: Failure, name: Option<&HostId>) -> Failure {
+fn with_missing_host_hint(failure: Failure, name: Option<&HostId>) -> Failure {
     let remedy = match name {
-        Some(name) => if_gone(name),
+        Some(name) => lost_host_hint(name),
         None => "the fleet's hosts are in `deployinator hosts list`".to_owned(),
     };
     Failure {
@@ -172,7 +178,7 @@ fn without_host(failure: Failure, name: Option<&HostId>) -> Failure {
     }
 }
 
-fn is_elsewhere(service: &str, others: &[Host]) -> bool {
+fn runs_elsewhere(service: &str, others: &[Host]) -> bool {
     others.iter().any(|other| other.facts.files.services().contains(service))
 }
 
@@ -183,7 +189,7 @@ fn effects_of(session: &Session, Target { name, host, is_current }: &Target, oth
             host.ssh
         )];
     }
-    let lost = host.facts.files.services().into_iter().filter(|service| !is_elsewhere(service, others));
+    let lost = host.facts.files.services().into_iter().filter(|service| !runs_elsewhere(service, others));
     let lost = lost.map(|service| {
         format!("{service} stops, because {name} is its last host; its secrets and releases are deleted")
     });

@@ -88,7 +88,7 @@ pub(super) async fn warn(client: &Client, folder: Arc<Folder>) {
         .for_each(|warning| render::warn(warning));
 }
 
-/// Asks only for a release with a manifest, because no other check needs the name.
+/// Fetches the cluster's name, but only if the release has a manifest, because only the manifest checks need it.
 async fn cluster_name(client: &Client, root: &Path) -> Option<String> {
     if !root.join(manifest::FILE).exists() {
         return None;

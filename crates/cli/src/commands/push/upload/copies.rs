@@ -1,4 +1,4 @@
-//! Waits until an uploaded release is on enough hosts to survive the loss of one (P11).
+//! Waits until an uploaded release is on enough hosts to survive the loss of one host (promise P11).
 
 use std::time::{Duration, Instant};
 
@@ -31,20 +31,22 @@ impl Upload {
         rollout: RolloutId,
         mut meter: Option<ProgressMeter>,
     ) -> Result<(), Failure> {
-        let (mut idle, mut last_seen, mut uploads) = (Duration::ZERO, Instant::now(), 1);
+        let mut idle = Duration::ZERO;
+        let mut last_seen = Instant::now();
+        let mut uploads = 1;
         loop {
             let began = Instant::now();
             let copies = self.client.count_copies(&self.service, &self.local.id).await;
             let hosts = copies.as_ref().map_or(&[][..], |copies| &copies.hosts);
-            let (present, required) =
-                (hosts.iter().filter(|it| it.present).count(), hosts.len().clamp(1, REQUIRED_COPIES));
+            let present = hosts.iter().filter(|it| it.present).count();
+            let required = hosts.len().clamp(1, REQUIRED_COPIES);
             if required <= present {
                 return Ok(());
             }
             self.check_not_ended(rollout).await?;
-            if 0 < present || !copies.as_ref().is_ok_and(|copies| !copies.offered) {
+            if present > 0 || !copies.as_ref().is_ok_and(|copies| !copies.offered) {
                 last_seen = Instant::now();
-            } else if LOST_AFTER < last_seen.elapsed() && uploads < MAX_ATTEMPTS {
+            } else if last_seen.elapsed() > LOST_AFTER && uploads < MAX_ATTEMPTS {
                 render::warn("the host that received the upload was lost; uploading again");
                 self.run().await.map_err(|failure| self.unconfirmed(&failure.text))?;
                 (idle, last_seen, uploads) = (Duration::ZERO, Instant::now(), uploads + 1);
@@ -57,7 +59,7 @@ impl Upload {
             if !hosts.iter().any(|host| host.receiving) {
                 idle += began.elapsed();
             }
-            if IDLE_LIMIT < idle {
+            if idle > IDLE_LIMIT {
                 return Err(
                     self.unconfirmed(&copies.map_or_else(|error| error.to_string(), |it| reasons(&it)))
                 );

@@ -26,10 +26,10 @@ pub(in crate::commands::push) async fn open(
     source: &Source,
     args: &Push,
 ) -> Result<Local, Failure> {
-    // Only an image needs the status, so its error can wait.
+    // Only an image needs the status, so defer any error until the source is known to be an image.
     let status = client.status(None).await;
-    let of_agent = || status.as_ref().ok()?.platform.parse().ok();
-    let platform = args.platform.clone().or_else(of_agent).unwrap_or_else(Platform::own);
+    let agent_platform = || status.as_ref().ok()?.platform.parse().ok();
+    let platform = args.platform.clone().or_else(agent_platform).unwrap_or_else(Platform::native);
     let tag =
         if let SourceKind::Image(ImageSource::Path(_, tag)) = &source.kind { tag.clone() } else { None };
     let manifest = args.manifest.as_deref().map(read_manifest).transpose()?;
@@ -49,7 +49,7 @@ pub(in crate::commands::push) async fn open(
     let status = status?;
     fleet_level::check_at_least(LEVEL_4, &status, "a container image")?;
     let built_for = Config::read(&root).unwrap_or_default().architecture;
-    if !platform.runs(&built_for) {
+    if !platform.can_run(&built_for) {
         let built_for = format!("linux/{}", built_for.escape_debug());
         let text = match args.platform {
             Some(_) => format!("push {source}: the image is for {built_for}, not for {platform}"),
@@ -72,7 +72,7 @@ pub(in crate::commands::push) async fn open(
     Ok(local)
 }
 
-/// Warns if an image without services replaces one that defined them, as after a forgotten `--manifest`.
+/// Warns if an image that defines no services replaces a release that did, as after a forgotten `--manifest`.
 pub(super) async fn warn_of_lost_manifest(client: &Client, services: &[ServiceName], local: &Local) {
     if !local.unpacked().is_some_and(|root| application::defined_in(&root).is_ok_and(|it| it.is_empty())) {
         return;
@@ -91,7 +91,7 @@ pub(super) async fn warn_of_lost_manifest(client: &Client, services: &[ServiceNa
     }
 }
 
-/// For a source that is not a local image.
+/// Fails if `--manifest` or `--platform` was passed. Called for sources that are not local images.
 pub(super) fn refuse_image_flags(source: &Source, args: &Push) -> Result<(), Failure> {
     let flag = args.manifest.as_ref().map(|_| "--manifest").or(args.platform.as_ref().map(|_| "--platform"));
     let Some(flag) = flag else { return Ok(()) };

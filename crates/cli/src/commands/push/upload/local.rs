@@ -15,7 +15,7 @@ use nixstore::LocalClosure;
 use ports::{
     fault::Chain,
     parcels::Base,
-    store::{NotARelease, Progress, Target},
+    store::{Progress, ResolveSourceError, Target},
 };
 
 use crate::{
@@ -33,7 +33,7 @@ const UNPACKED: &str = "release";
 pub(in crate::commands::push) struct Local {
     pub(super) id: ReleaseId,
     kind: Kind,
-    /// Dropped after `kind`, which may keep files in it. A directory needs none.
+    /// Dropped after `kind`, which may keep files in it. `None` if nothing is unpacked, as for a directory.
     scratch: Option<Scratch>,
 }
 
@@ -48,11 +48,11 @@ impl Local {
     pub(super) async fn from_folder(folder: Arc<Folder>, target: Target) -> Result<Self, Failure> {
         let progress = meter("read");
         let read = move || {
-            let include = |path: &Path, found: &Metadata| folder.includes(path, found);
-            LocalRelease::from_directory(folder.root(), &include, target, |so_far| progress.report(so_far))
+            let include = |path: &Path, metadata: &Metadata| folder.includes(path, metadata);
+            LocalRelease::from_directory(folder.root(), &include, target, |update| progress.report(update))
         };
         let release = blocking(read).await.map_err(|mut error| {
-            if let NotARelease::Invalid { next, .. } = &mut error {
+            if let ResolveSourceError::Invalid { next, .. } = &mut error {
                 *next = format!("{next}; {HOW_TO_EXCLUDE}");
             }
             failure(error)
@@ -84,13 +84,14 @@ impl Local {
         image: ImageOptions,
         scratch: Scratch,
     ) -> Result<Self, Failure> {
-        let (root, progress) = (scratch.path().join(UNPACKED), meter("read"));
+        let root = scratch.path().join(UNPACKED);
+        let progress = meter("read");
         let read = move || match path.is_dir() {
-            true => LocalRelease::from_layout(&path, &root, &image, |so_far| progress.report(so_far)),
-            false => LocalRelease::from_file(&path, &root, target, &image, |so_far| progress.report(so_far)),
+            true => LocalRelease::from_layout(&path, &root, &image, |update| progress.report(update)),
+            false => LocalRelease::from_file(&path, &root, target, &image, |update| progress.report(update)),
         };
         let release = blocking(read).await.map_err(|mut error| {
-            if let NotARelease::Invalid { source_name, .. } = &mut error {
+            if let ResolveSourceError::Invalid { source_name, .. } = &mut error {
                 source.clone_into(source_name);
             }
             failure(error)
@@ -120,7 +121,7 @@ impl Local {
     /// Warns if the hosts have this release with other permissions.
     pub(super) fn warn_of_modes(&self, plan: &v1::PlanUploadResponse) {
         if let Kind::Files(release) = &self.kind
-            && let Some(paths) = folder::listed(release.with_other_modes(&plan.modes))
+            && let Some(paths) = folder::join_paths(release.mode_mismatches(&plan.modes))
         {
             render::warn(&format!(
                 "the hosts already have this release, and keep their permissions for {paths}. Permissions are not part \
@@ -129,7 +130,8 @@ impl Local {
         }
     }
 
-    /// Maps the store path of each index member on this machine to its name. Other members may be in a cache.
+    /// For an index of systems, maps each member's store path to its name. Omits members that are not on this machine,
+    /// which the hosts may get from a binary cache.
     pub(super) fn members(&self) -> Result<BTreeMap<String, String>, Failure> {
         let Kind::Closure(closure) = &self.kind else { return Ok(BTreeMap::new()) };
         let index = closure.index().map_err(|fault| {
@@ -147,10 +149,10 @@ impl Local {
         let Kind::Closure(closure) = &self.kind else { return Vec::new() };
         let paths = closure.paths().into_iter();
         paths
-            .map(|one| v1::ClosurePath {
-                path: one.path,
-                signed_by: one.signed_by,
-                content_addressed: one.is_content_addressed,
+            .map(|entry| v1::ClosurePath {
+                path: entry.path,
+                signed_by: entry.signed_by,
+                content_addressed: entry.is_content_addressed,
             })
             .collect()
     }
@@ -158,7 +160,8 @@ impl Local {
     /// Packs the parts that the plan requests into a temporary file. Also returns a summary such as "14 of 3668 files".
     pub(super) async fn pack(&self, plan: &v1::PlanUploadResponse) -> Result<(File, String), Failure> {
         let parcel = tempfile::tempfile().map_err(scratch_failure)?;
-        let (to, progress) = (parcel.try_clone().map_err(scratch_failure)?, meter("packed"));
+        let to = parcel.try_clone().map_err(scratch_failure)?;
+        let progress = meter("packed");
         let parts = match &self.kind {
             Kind::Packed(whole) => {
                 return Ok((whole.try_clone().map_err(scratch_failure)?, "the release".into()));
@@ -171,9 +174,10 @@ impl Local {
             Kind::Files(release) => {
                 let base =
                     plan.base.parse().ok().map(|release| Base { release, hashes: plan.base_hashes.clone() });
-                let (files, release) = (release.files(), release.clone());
+                let files = release.files();
+                let release = release.clone();
                 let noun = if self.id.is_image() { "layers" } else { "files" };
-                let write = move || release.write_parcel(base.as_ref(), to, |so_far| progress.report(so_far));
+                let write = move || release.write_parcel(base.as_ref(), to, |update| progress.report(update));
                 format!("{} of {files} {noun}", blocking(write).await.map_err(failure)?)
             }
         };
@@ -183,15 +187,15 @@ impl Local {
 
 fn meter(verb: &'static str) -> Progress {
     let meter = Mutex::new(ProgressMeter::begin());
-    Progress::new(move |so_far| meter.lock().unwrap_or_else(PoisonError::into_inner).show(verb, so_far))
+    Progress::new(move |update| meter.lock().unwrap_or_else(PoisonError::into_inner).show(verb, update))
 }
 
-fn failure(error: NotARelease) -> Failure {
+fn failure(error: ResolveSourceError) -> Failure {
     match error {
-        NotARelease::Invalid { source_name, problem, next } => {
+        ResolveSourceError::Invalid { source_name, problem, next } => {
             Failure::new(Exit::Rejected, format!("push {source_name}: {problem}"), Some(&next))
         }
-        NotARelease::Fault(fault) => {
+        ResolveSourceError::Fault(fault) => {
             let next =
                 "nothing was pushed: check that you can read the release, and that TMPDIR has free space";
             Failure::new(Exit::Rejected, Chain(&fault).to_string(), Some(next))

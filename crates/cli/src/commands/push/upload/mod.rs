@@ -44,15 +44,15 @@ pub(super) struct Upload {
     service: ServiceName,
     source: String,
     local: Arc<Local>,
-    /// The systems of an index, with their names.
+    /// If the release is an index of systems, the name and the upload of each system.
     members: Vec<(String, Self)>,
     /// Upload even if the hosts have the source.
     force: bool,
     /// The other services of the push, which share this upload if the agent supports that.
     also: Vec<ServiceName>,
-    /// One upload has served all services, so the others only need their plan.
+    /// Whether one upload has covered all services. The other services then request an upload plan, but send nothing.
     is_shared: bool,
-    /// Only the receiving host gets the upload.
+    /// In a dry run, the receiving host does not pass the upload on to other hosts.
     is_dry_run: bool,
     /// One line for the user about the last upload. Empty if another service's upload was shared.
     pub(super) summary: String,
@@ -86,7 +86,7 @@ pub(super) async fn deliver(
     if args.no_upload || source.kind == SourceKind::Url {
         return Ok(Delivery::InPlace);
     }
-    // The hosts' copy of the directory would have the files that the user has left out.
+    // With exclusion rules, the hosts must not use their own copy of the directory: it has the excluded files.
     let has_rules = folder.as_ref().is_some_and(|folder| folder.has_rules());
     let local = match (opened, &folder) {
         (Some(local), _) => Ok(local),
@@ -155,12 +155,12 @@ pub(super) async fn deliver(
     Ok(delivery)
 }
 
-/// Uploads a release that the hosts cannot get in any other way. `what` names it.
+/// Uploads a release that the hosts cannot get in any other way. `description` names its kind in error messages.
 pub(super) async fn deliver_required(
     client: &Client,
     services: &[ServiceName],
     local: Arc<Local>,
-    what: &str,
+    description: &str,
     args: &Push,
 ) -> Result<Delivery, Failure> {
     let source = local.id.upload_source();
@@ -168,7 +168,7 @@ pub(super) async fn deliver_required(
         |service| Upload { force: true, ..Upload::new(client, service, source.clone(), local.clone(), args) };
     match run_all(services.iter().map(upload).collect(), &local).await? {
         Delivery::NotUploaded { why, .. } => {
-            let text = format!("push {}: {what} needs an upload, but {why}", local.id);
+            let text = format!("push {}: {description} needs an upload, but {why}", local.id);
             Err(Failure::new(
                 Exit::Rejected,
                 text,
@@ -182,7 +182,8 @@ pub(super) async fn deliver_required(
 /// Runs the uploads of all services. A push has a single source, so if one service needs an upload, all do.
 async fn run_all(mut uploads: Vec<Upload>, local: &Local) -> Result<Delivery, Failure> {
     uploads[0].also = uploads[1..].iter().map(|upload| upload.service.clone()).collect();
-    let (mut plans, mut is_shared) = (Vec::new(), false);
+    let mut plans = Vec::new();
+    let mut is_shared = false;
     for upload in &mut uploads {
         (upload.is_shared, upload.force) = (is_shared, upload.force || is_shared);
         plans.push(upload.run().await?);
@@ -207,9 +208,9 @@ async fn run_all(mut uploads: Vec<Upload>, local: &Local) -> Result<Delivery, Fa
                 "allow uploads for all of these services, or push a source that all their hosts can read";
             return Err(Failure::new(Exit::Rejected, text, Some(next)));
         }
-        // A service whose copy is lost later uploads for itself.
+        // If this service's copy is lost later, the retry must send the release again.
         upload.is_shared = false;
-        if 1 < plans.len() && !is_shared {
+        if plans.len() > 1 && !is_shared {
             upload.summary = format!("{}: {}", upload.service, upload.summary);
         }
     }
@@ -255,7 +256,8 @@ impl Delivery {
 
 impl Upload {
     fn new(client: &Client, service: &ServiceName, source: String, local: Arc<Local>, args: &Push) -> Self {
-        let (client, service) = (client.clone(), service.clone());
+        let client = client.clone();
+        let service = service.clone();
         Self {
             client,
             service,
@@ -280,7 +282,7 @@ impl Upload {
         for (name, member) in &mut self.members {
             if !member.run_alone().await?.in_place {
                 summaries.push(format!("{name}: {}; ", member.summary));
-                // Upload the index too, so that the push waits for copies and hosts keep spares.
+                // Upload the index too, so that the push waits for replication and hosts keep extra copies.
                 self.force = true;
             }
         }
@@ -293,7 +295,8 @@ impl Upload {
 
     /// Uploads the release without its members, and returns the upload plan.
     async fn run_alone(&mut self) -> Result<v1::PlanUploadResponse, Failure> {
-        let (service, release) = (self.service.to_string(), self.local.id.to_string());
+        let service = self.service.to_string();
+        let release = self.local.id.to_string();
         let request = v1::PlanUploadRequest {
             service,
             release,
@@ -309,8 +312,9 @@ impl Upload {
                 return Ok(plan);
             }
             let (parcel, parts) = self.local.pack(&plan).await?;
-            let (service, release, host) =
-                (request.service.clone(), request.release.clone(), plan.host.clone());
+            let service = request.service.clone();
+            let release = request.release.clone();
+            let host = plan.host.clone();
             let also = self.also.iter().map(ToString::to_string).collect();
             attempts += 1;
             match send::send(

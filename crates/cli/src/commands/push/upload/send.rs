@@ -39,7 +39,7 @@ impl From<io::Error> for SendError {
 }
 
 /// The size of a finished upload.
-pub(super) struct Sent {
+pub(super) struct UploadSummary {
     bytes: u64,
     /// Bytes that the host already had from an earlier attempt.
     resumed_at: u64,
@@ -47,7 +47,7 @@ pub(super) struct Sent {
     pub(super) is_shared: bool,
 }
 
-impl fmt::Display for Sent {
+impl fmt::Display for UploadSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let size = |bytes: u64| match bytes {
             ..1_000_000 => format!("{:.1} kB", bytes as f64 / 1e3),
@@ -62,38 +62,41 @@ impl fmt::Display for Sent {
     }
 }
 
-/// Returns when the host has verified the release. `request` names the service, release and host. With `spreads`, other
-/// hosts fetch the chunks while they arrive.
+/// Returns when the host has verified the release. `request` names the service, release and host. With `replicate`,
+/// other hosts fetch the chunks while they arrive.
 pub(super) async fn send(
     client: &Client,
     parcel: &File,
     mut request: UploadRequest,
-    spreads: bool,
-) -> Result<Sent, SendError> {
+    replicate: bool,
+) -> Result<UploadSummary, SendError> {
     let bytes = parcel.metadata()?.len();
     let (sha256, piece_hashes) = hash(parcel, bytes).await?;
     (request.bytes, request.sha256) = (bytes, sha256);
-    let (mut meter, mut answered) = (ProgressMeter::begin(), Instant::now());
+    let mut meter = ProgressMeter::begin();
+    let mut last_response_at = Instant::now();
     // The first call has no data. It finds the offset to resume at, and measures the round trip.
-    let (mut chunk_bytes, mut round_trip, mut resumed_at) = (0, Duration::MAX, None);
+    let mut chunk_bytes = 0;
+    let mut round_trip = Duration::MAX;
+    let mut resumed_at = None;
     loop {
         request.data = read(parcel, request.offset, chunk_bytes.min(bytes - request.offset))?;
-        let announces = spreads && chunk_bytes == 0;
-        request.piece_hashes = if announces { piece_hashes.clone() } else { Vec::new() };
+        let send_hashes = replicate && chunk_bytes == 0;
+        request.piece_hashes = if send_hashes { piece_hashes.clone() } else { Vec::new() };
         let began = Instant::now();
         let response = match client.upload(&request).await {
             Ok(response) => response,
             Err(error) => {
                 meter.show_message("the upload was interrupted; reconnecting");
-                wait_to_retry(client, error, answered.elapsed()).await?;
+                wait_to_retry(client, error, last_response_at.elapsed()).await?;
                 chunk_bytes = 0;
                 continue;
             }
         };
-        (answered, request.offset) = (Instant::now(), response.offset.min(bytes));
+        (last_response_at, request.offset) = (Instant::now(), response.offset.min(bytes));
         let resumed_at = *resumed_at.get_or_insert(request.offset);
         if response.complete {
-            return Ok(Sent { bytes, resumed_at, is_shared: response.shared });
+            return Ok(UploadSummary { bytes, resumed_at, is_shared: response.shared });
         }
         round_trip = round_trip.min(began.elapsed());
         chunk_bytes = next_chunk_bytes(chunk_bytes, began.elapsed() - round_trip);
@@ -111,10 +114,10 @@ async fn wait_to_retry(client: &Client, error: ClientError, down_for: Duration) 
     }
     let failure =
         Failure { next: Some("nothing was pushed: push again to resume the upload".into()), ..error.into() };
-    if HOST_TIMEOUT < down_for && client.who_am_i().await.is_ok() {
+    if down_for > HOST_TIMEOUT && client.who_am_i().await.is_ok() {
         return Err(SendError::Unreachable(failure));
     }
-    if NETWORK_TIMEOUT < down_for {
+    if down_for > NETWORK_TIMEOUT {
         return Err(SendError::Final(failure));
     }
     sleep(RETRY_PAUSE).await;
@@ -137,7 +140,9 @@ fn read(file: &File, offset: u64, bytes: u64) -> io::Result<Vec<u8>> {
 
 /// Returns the SHA-256 of the file, and those of its pieces.
 async fn hash(file: &File, bytes: u64) -> io::Result<(Vec<u8>, Vec<u8>)> {
-    let (mut whole, mut pieces, piece_bytes) = (Sha256::new(), Vec::new(), api::limits::piece_bytes(bytes));
+    let mut whole = Sha256::new();
+    let mut pieces = Vec::new();
+    let piece_bytes = api::limits::piece_bytes(bytes);
     for offset in (0..bytes).step_by(piece_bytes as usize) {
         let piece = read(file, offset, piece_bytes.min(bytes - offset))?;
         whole.update(&piece);

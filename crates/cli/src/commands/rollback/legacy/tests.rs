@@ -2,22 +2,23 @@ use api::v1::{HistoryResponse, HostStatus, Outcome, Release, Rollout, RolloutKin
 
 use super::*;
 
-/// Builds a history of completed rollouts, oldest first. `a` is a push, `<a` a rollback, `!a` a rollback sent as a push,
-/// and `?a` an ordinary push whose reason resembles that of a rollback.
+/// Builds a history of completed rollouts from `script`, which has one token per rollout, oldest first. For a release
+/// `r1`, the token `r1` is a push, `<r1` a rollback, `!r1` a rollback sent as a push, and `?r1` an ordinary push whose
+/// reason resembles that of a rollback.
 fn history(script: &str) -> HistoryResponse {
     let word = RolloutWord::Ended.into();
     let outcome = Outcome::Completed.into();
     let completed_phase = v1::RolloutPhase { word, outcome, ..Default::default() };
-    let rollout = |(at, word): (usize, &str)| {
-        let name = word.trim_start_matches(['<', '!', '?']);
-        let reason = match word.chars().next() {
+    let rollout = |(index, token): (usize, &str)| {
+        let name = token.trim_start_matches(['<', '!', '?']);
+        let reason = match token.chars().next() {
             Some('!') => format!("roll back to {name}: ugly"),
             Some('?') => "roll back the price change".into(),
             _ => String::new(),
         };
-        let kind = if word.starts_with('<') { RolloutKind::Rollback } else { RolloutKind::Push };
+        let kind = if token.starts_with('<') { RolloutKind::Rollback } else { RolloutKind::Push };
         Rollout {
-            id: at as u64 + 1,
+            id: index as u64 + 1,
             service: "web".into(),
             target: Some(Release {
                 id: name.into(),
@@ -38,13 +39,13 @@ fn history(script: &str) -> HistoryResponse {
 }
 
 fn planned(
-    mut now: ServiceStatus,
+    mut service_status: ServiceStatus,
     history: HistoryResponse,
     from: Option<&str>,
     to: Option<&str>,
 ) -> Result<(RevertPlan, bool), String> {
-    now.service = "web".into();
-    let status = v1::StatusResponse { services: vec![now], ..Default::default() };
+    service_status.service = "web".into();
+    let status = v1::StatusResponse { services: vec![service_status], ..Default::default() };
     let snapshot = Snapshot { status, services: vec![("web".parse().unwrap(), history)] };
     let request = RevertRequest { from: from.map(Into::into), to: to.map(Into::into), ..Default::default() };
     let plan = plan(&snapshot, &request).map_err(|failure| failure.text)?.remove(0);
@@ -126,8 +127,9 @@ fn plan_from(from: &str, hosts: &str, active: Option<(RolloutKind, &str)>) -> St
     history.rollouts.splice(..0, active.clone());
     let hosts =
         hosts.split(' ').map(|id| HostStatus { current: release(id), ..HostStatus::default() }).collect();
-    let now = ServiceStatus { completed: release("r2"), active, hosts, ..ServiceStatus::default() };
-    summary(planned(now, history, Some(from), None))
+    let service_status =
+        ServiceStatus { completed: release("r2"), active, hosts, ..ServiceStatus::default() };
+    summary(planned(service_status, history, Some(from), None))
 }
 
 #[test]
@@ -141,7 +143,7 @@ fn rollback_skips_held_push_only_if_unapplied() {
             waves,
             ..Rollout::default()
         };
-        let now = ServiceStatus {
+        let service_status = ServiceStatus {
             completed: release("r2"),
             active: Some(active),
             hosts: vec![HostStatus { current: release(running), ..HostStatus::default() }],
@@ -153,13 +155,13 @@ fn rollback_skips_held_push_only_if_unapplied() {
             }],
             ..ServiceStatus::default()
         };
-        summary(planned(now, history("r1 r2"), None, None))
+        summary(planned(service_status, history("r1 r2"), None, None))
     };
     assert_eq!(action(Some("night"), 0, "r2"), "roll back r1");
     assert_eq!(action(Some("alarm_watch"), 0, "r2"), "abort r2");
     assert_eq!(action(None, 0, "r2"), "abort r2");
     assert_eq!(action(Some("night"), 1, "r2"), "abort r2");
-    assert_eq!(action(Some("night"), 0, "r3"), "abort r2", "an earlier canary is left");
+    assert_eq!(action(Some("night"), 0, "r3"), "abort r2", "a host still runs the canary of an earlier push");
 }
 
 #[test]
@@ -177,7 +179,8 @@ fn from_rolls_back_only_the_given_release() {
     assert!(plan_from("x", "r2 r2", None).contains("not in the history"));
 }
 
-/// Releases whose name begins with `m` have migrated.
+/// Lists the migrations that a rollback to `target` would cross. In `script`, the releases whose names begin with `m`
+/// have run a migration.
 fn crossed_migrations(script: &str, target: &str) -> String {
     let state = Some(v1::MigrationState::from(MigrationState::Succeeded));
     let migrations = script
@@ -195,7 +198,11 @@ fn crossed_migrations(script: &str, target: &str) -> String {
 fn plan_lists_migrations_since_target_was_pushed() {
     assert_eq!(crossed_migrations("m1 m2 r3 m4", "m1"), "m2 m4");
     assert_eq!(crossed_migrations("m1 m2 r3", "m2"), "");
-    assert_eq!(crossed_migrations("r1 m2 <r1 r3", "r1"), "m2", "an earlier roll back has not undone it");
+    assert_eq!(
+        crossed_migrations("r1 m2 <r1 r3", "r1"),
+        "m2",
+        "an earlier rollback does not undo a migration"
+    );
     assert_eq!(
         crossed_migrations("m2 <r1 r3", "r1"),
         "m2",

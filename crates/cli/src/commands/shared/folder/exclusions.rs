@@ -19,7 +19,7 @@ impl Exclusions {
         Self(Gitignore::empty())
     }
 
-    /// Reads the file in `root`, if there is one. `patterns` follow its lines, and so override them.
+    /// Reads the ignore file in `root`, if there is one. `patterns` are appended to its lines, and so override them.
     pub(super) fn read(root: &Path, patterns: &[String]) -> Result<Self, Failure> {
         let file = root.join(IGNORE_FILE);
         let invalid = |why: String| {
@@ -62,7 +62,7 @@ impl Exclusions {
         self.0.is_empty()
     }
 
-    /// Whether a `!PATH` names the entry, which shows that it is in the release on purpose. A wildcard does not.
+    /// Whether a `!PATH` rule without wildcards names the entry, which shows that it is in the release on purpose.
     pub(super) fn is_wanted(&self, path: &Path, is_dir: bool) -> bool {
         matches!(self.0.matched(path, is_dir), Match::Whitelist(rule) if !rule.original().contains(['*', '?', '[']))
     }

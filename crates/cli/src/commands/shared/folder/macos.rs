@@ -9,7 +9,7 @@ use std::{
 
 use api::Exit;
 
-use super::{Entries, listed};
+use super::{Entries, join_paths};
 use crate::failure::Failure;
 
 const LIBRARY_EXTENSIONS: [&str; 4] = ["node", "so", "dylib", "bundle"];
@@ -75,7 +75,7 @@ pub(super) fn check_commands(
     };
     let programs = programs(root, nix_store);
     let found = programs.iter().map(PathBuf::as_path).find(is_for_macos);
-    listed(found).map_or(Ok(()), |program| Err(refusal(action, &program)))
+    join_paths(found).map_or(Ok(()), |program| Err(refusal(action, &program)))
 }
 
 /// The relative paths of the programs that hosts run. An invalid manifest is reported elsewhere.
@@ -108,8 +108,9 @@ fn refusal(action: &str, program: &str) -> Failure {
 
 /// Describes the libraries for macOS that have no build for Linux beside them. The application may never load them.
 pub(super) fn libraries_warning(root: &Path, entries: &Entries) -> Option<String> {
-    let (mut for_macos, mut for_linux) = (Vec::new(), BTreeSet::new());
-    for (path, _) in entries.iter().filter(|(path, found)| found.is_file() && is_library(path)) {
+    let mut for_macos = Vec::new();
+    let mut for_linux = BTreeSet::new();
+    for (path, _) in entries.iter().filter(|(path, metadata)| metadata.is_file() && is_library(path)) {
         match format_of(&root.join(path)) {
             Some(Format::MachO) if !path.ends_with(MACOS_ONLY_LIBRARY) => for_macos.push(path.as_path()),
             Some(Format::Elf) => {
@@ -118,7 +119,8 @@ pub(super) fn libraries_warning(root: &Path, entries: &Entries) -> Option<String
             _ => (),
         }
     }
-    let paths = listed(for_macos.into_iter().filter(|path| !for_linux.contains(&without_platform(path))))?;
+    let paths =
+        join_paths(for_macos.into_iter().filter(|path| !for_linux.contains(&without_platform(path))))?;
     Some(format!(
         "these libraries were built for macOS, so the hosts cannot load them: {paths}. If the application needs them, \
          install its dependencies for Linux, such as in a container or in CI"
@@ -143,8 +145,8 @@ fn without_platform(path: &Path) -> Vec<String> {
     path.split(|letter: char| !letter.is_alphabetic()).filter(is_kept).map(str::to_owned).collect()
 }
 
-/// Whether macOS has added the file. Its `tar` stores the attributes of `NAME` as `._NAME`, which a search for migrations
-/// or templates then finds.
+/// Whether the file is macOS metadata. The `tar` of macOS stores the attributes of `NAME` as `._NAME`, which an
+/// application may then mistake for a migration or a template.
 pub(super) fn is_metadata(root: &Path, path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().as_encoded_bytes();
     let is_apple_double = || super::head(&root.join(path), 4).is_some_and(|head| head == "\0\x05\x16\x07");

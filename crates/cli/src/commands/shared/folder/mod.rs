@@ -35,7 +35,7 @@ pub(crate) struct Folder {
     /// The included entries, as they were before the release was read.
     entries: Entries,
     /// Whether the user can still leave files out, which is not so for an unpacked archive.
-    takes_rules: bool,
+    supports_exclusions: bool,
 }
 
 impl Folder {
@@ -46,14 +46,15 @@ impl Folder {
         Ok(folder)
     }
 
-    /// Refuses a path from the working directory, as a shell completes it, that fails to exclude the entry that it names.
+    /// Refuses a pattern that excludes nothing because it is relative to the working directory instead of the
+    /// release, as after shell completion.
     fn check_relative(&self, pattern: &str) -> Result<(), Failure> {
         let Ok(named) = fs::canonicalize(pattern) else { return Ok(()) };
         let Some(path) = named.strip_prefix(&self.root).ok().filter(|path| self.entries.contains_key(*path))
         else {
             return Ok(());
         };
-        // The pattern names a link to the entry, or a later rule includes the entry again.
+        // The pattern is not a mistake if it names a symlink to the entry, or if a later rule re-includes the entry.
         if Path::new(pattern).is_symlink() || self.exclusions.is_wanted(path, named.is_dir()) {
             return Ok(());
         }
@@ -67,8 +68,8 @@ impl Folder {
         Self::list(root, Exclusions::none(), false)
     }
 
-    fn list(root: &Path, exclusions: Exclusions, takes_rules: bool) -> Self {
-        Self { root: root.to_owned(), entries: walk(root, &exclusions), exclusions, takes_rules }
+    fn list(root: &Path, exclusions: Exclusions, supports_exclusions: bool) -> Self {
+        Self { root: root.to_owned(), entries: walk(root, &exclusions), exclusions, supports_exclusions }
     }
 
     pub(crate) fn root(&self) -> &Path {
@@ -77,7 +78,7 @@ impl Folder {
 
     /// The included files and links, by their relative paths.
     pub(crate) fn files(&self) -> impl Iterator<Item = (&PathBuf, &Metadata)> {
-        self.entries.iter().filter(|(_, found)| !found.is_dir())
+        self.entries.iter().filter(|(_, metadata)| !metadata.is_dir())
     }
 
     /// Whether there are exclusions. Even if they match nothing here, they may match in the hosts' copy of the directory.
@@ -86,8 +87,8 @@ impl Folder {
     }
 
     /// The [`dirstore::Filter`] of the release.
-    pub(crate) fn includes(&self, path: &Path, found: &Metadata) -> bool {
-        self.exclusions.includes(path, found.is_dir())
+    pub(crate) fn includes(&self, path: &Path, metadata: &Metadata) -> bool {
+        self.exclusions.includes(path, metadata.is_dir())
     }
 
     /// Refuses a command that was built for macOS. `action` begins the message, as in "push ./dist".
@@ -115,7 +116,7 @@ impl Folder {
 
     fn excluded_essentials(&self) -> Option<String> {
         let is_excluded = |path: &&Path| !self.entries.contains_key(*path) && self.root.join(path).exists();
-        let paths = listed(ESSENTIAL.iter().map(Path::new).filter(is_excluded))?;
+        let paths = join_paths(ESSENTIAL.iter().map(Path::new).filter(is_excluded))?;
         Some(format!("{IGNORE_FILE} or --exclude leaves out {paths}, which Deployinator itself uses"))
     }
 
@@ -123,21 +124,22 @@ impl Folder {
     fn unread_ignore_files(&self) -> Option<String> {
         let is_unread = |path: &&Path| {
             let name = path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
-            self.takes_rules
+            self.supports_exclusions
                 && name.contains("deployinator")
                 && name.contains("ignore")
                 && *path != IGNORE_FILE
         };
-        let paths = listed(self.entries.keys().map(PathBuf::as_path).filter(is_unread))?;
+        let paths = join_paths(self.entries.keys().map(PathBuf::as_path).filter(is_unread))?;
         Some(format!("only {IGNORE_FILE} in the release's root is read; move the rules of {paths} there"))
     }
 
     fn secrets(&self) -> Option<String> {
-        let secrets = self.entries.iter().filter(|(path, found)| {
-            secrets::is_secret(&self.root, path, found) && !self.exclusions.is_wanted(path, found.is_dir())
+        let secrets = self.entries.iter().filter(|(path, metadata)| {
+            secrets::is_secret(&self.root, path, metadata)
+                && !self.exclusions.is_wanted(path, metadata.is_dir())
         });
-        let paths = listed(secrets.map(|(path, _)| path.as_path()))?;
-        let advice = match self.takes_rules {
+        let paths = join_paths(secrets.map(|(path, _)| path.as_path()))?;
+        let advice = match self.supports_exclusions {
             true => format!(
                 "To leave one out, add its path to {}, or pass --exclude with that path. To keep it without this warning, add !PATH",
                 self.root.join(IGNORE_FILE).display()
@@ -150,29 +152,32 @@ impl Folder {
     }
 
     fn macos_metadata(&self) -> Option<String> {
-        let added = self.entries.iter().filter(|(path, found)| {
-            found.is_file() && macos::is_metadata(&self.root, path) && !self.exclusions.is_wanted(path, false)
+        let added = self.entries.iter().filter(|(path, metadata)| {
+            metadata.is_file()
+                && macos::is_metadata(&self.root, path)
+                && !self.exclusions.is_wanted(path, false)
         });
-        let paths = listed(added.map(|(path, _)| path.as_path()))?;
-        let advice = match self.takes_rules {
+        let paths = join_paths(added.map(|(path, _)| path.as_path()))?;
+        let advice = match self.supports_exclusions {
             true => format!("add the lines .DS_Store and ._* to {IGNORE_FILE}"),
             false => "build the archive with `COPYFILE_DISABLE=1 tar --exclude .DS_Store`".to_owned(),
         };
         Some(format!("macOS has added these files to the release: {paths}. To leave them out, {advice}"))
     }
 
-    /// Ignores hidden files, which are placeholders such as `.keep`.
+    /// Warns of files that a writable or persistent folder will hide from the service. Ignores dotfiles, which are
+    /// placeholders such as `.keep`.
     fn hidden_by_writable_folders(&self) -> Option<String> {
         let manifest = manifest::read(&self.root, None).ok()?;
         let services = &manifest.application().ok()??.services;
         let folders: Vec<&PathBuf> =
             services.iter().flat_map(|it| it.writable.iter().chain(&it.persistent)).collect();
-        let is_hidden = |(path, found): &(&PathBuf, &Metadata)| {
-            !found.is_dir()
+        let is_hidden = |(path, metadata): &(&PathBuf, &Metadata)| {
+            !metadata.is_dir()
                 && !path.file_name().unwrap_or_default().as_encoded_bytes().starts_with(b".")
                 && folders.iter().any(|folder| path.starts_with(folder))
         };
-        let paths = listed(self.entries.iter().filter(is_hidden).map(|(path, _)| path.as_path()))?;
+        let paths = join_paths(self.entries.iter().filter(is_hidden).map(|(path, _)| path.as_path()))?;
         Some(format!(
             "writable and persistent folders start empty, so the service does not get {paths}. Move such files, or add them to {IGNORE_FILE}"
         ))
@@ -180,11 +185,13 @@ impl Folder {
 
     /// Describes the entries that were added or modified since the directory was opened.
     pub(crate) fn changes(&self) -> Option<String> {
-        let version = |found: &Metadata| (!found.is_dir()).then(|| (found.len(), found.modified().ok()));
-        let now = walk(&self.root, &self.exclusions);
-        let changed =
-            now.iter().filter(|(path, found)| self.entries.get(*path).map(version) != Some(version(found)));
-        let paths = listed(changed.map(|(path, _)| path.as_path()))?;
+        let version =
+            |metadata: &Metadata| (!metadata.is_dir()).then(|| (metadata.len(), metadata.modified().ok()));
+        let current = walk(&self.root, &self.exclusions);
+        let changed = current
+            .iter()
+            .filter(|(path, metadata)| self.entries.get(*path).map(version) != Some(version(metadata)));
+        let paths = join_paths(changed.map(|(path, _)| path.as_path()))?;
         Some(format!(
             "files appeared or changed while the release was read, so it may lack them: {paths}. If a build is running, \
              wait for it and try again; otherwise add them to {IGNORE_FILE}"
@@ -194,29 +201,30 @@ impl Folder {
 
 /// Returns the included entries. Skips unreadable ones, which packing reports.
 fn walk(root: &Path, exclusions: &Exclusions) -> Entries {
-    let (mut entries, mut folders) = (Entries::new(), vec![PathBuf::new()]);
-    // Packing refuses a larger tree, and the user may have named `/` by mistake.
+    let mut entries = Entries::new();
+    let mut folders = vec![PathBuf::new()];
+    // Stop at the entry limit: packing refuses a larger tree anyway, and the user may have named `/` by mistake.
     while let Some(folder) = folders.pop().filter(|_| entries.len() <= dirstore::Limits::default().entries) {
         for entry in fs::read_dir(root.join(&folder)).into_iter().flatten().flatten() {
-            let (path, Ok(found)) = (folder.join(entry.file_name()), entry.metadata()) else { continue };
-            if !exclusions.includes(&path, found.is_dir()) {
+            let (path, Ok(metadata)) = (folder.join(entry.file_name()), entry.metadata()) else { continue };
+            if !exclusions.includes(&path, metadata.is_dir()) {
                 continue;
             }
-            if found.is_dir() {
+            if metadata.is_dir() {
                 folders.push(path.clone());
             }
-            entries.insert(path, found);
+            entries.insert(path, metadata);
         }
     }
     entries
 }
 
 /// Joins the first few paths. `None` if there are none.
-pub(crate) fn listed<'p>(paths: impl IntoIterator<Item = &'p Path>) -> Option<String> {
+pub(crate) fn join_paths<'p>(paths: impl IntoIterator<Item = &'p Path>) -> Option<String> {
     // A file's name must not forge a line of output.
-    let name = |path: &Path| model::output::neutral(&path.to_string_lossy()).to_string();
+    let name = |path: &Path| model::output::sanitize(&path.to_string_lossy()).to_string();
     let names: Vec<String> = paths.into_iter().map(name).collect();
-    (!names.is_empty()).then(|| render::some_of(&names, MAX_LISTED))
+    (!names.is_empty()).then(|| render::join_truncated(&names, MAX_LISTED))
 }
 
 /// Reads the start of a file as text.

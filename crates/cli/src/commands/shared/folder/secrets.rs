@@ -13,7 +13,7 @@ const AMBIGUOUS_EXTENSIONS: [&str; 4] = ["", "pem", "p8", "json"];
 const MAX_KEY_BYTES: u64 = 32 << 10;
 
 /// Whether the entry at `path`, below `root`, is a git repository, an environment file or a private key.
-pub(super) fn is_secret(root: &Path, path: &Path, found: &Metadata) -> bool {
+pub(super) fn is_secret(root: &Path, path: &Path, metadata: &Metadata) -> bool {
     // Look at the parents only, so that a repository is reported once and not with the files inside it.
     let mut parents = path.parent().into_iter().flatten();
     if parents.any(|parent| parent == ".git" || DEPENDENCIES.iter().any(|name| parent == *name)) {
@@ -21,8 +21,8 @@ pub(super) fn is_secret(root: &Path, path: &Path, found: &Metadata) -> bool {
     }
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let extension = path.extension().unwrap_or_default().to_string_lossy();
-    if !found.is_file() {
-        return found.is_dir() && name == ".git";
+    if !metadata.is_file() {
+        return metadata.is_dir() && name == ".git";
     }
     if name.starts_with(".env") || extension == "env" {
         return !TEMPLATE_EXTENSIONS.contains(&&*extension);
@@ -30,6 +30,6 @@ pub(super) fn is_secret(root: &Path, path: &Path, found: &Metadata) -> bool {
     let has_key = |text: String| text.contains("-----BEGIN ") && text.contains("PRIVATE KEY-----");
     KEY_EXTENSIONS.contains(&&*extension)
         || (AMBIGUOUS_EXTENSIONS.contains(&&*extension)
-            && found.len() <= MAX_KEY_BYTES
+            && metadata.len() <= MAX_KEY_BYTES
             && head(&root.join(path), MAX_KEY_BYTES).is_some_and(has_key))
 }

@@ -18,8 +18,9 @@ const MAX_LISTED_SCRIPTS: usize = 5;
 
 /// Describes the scripts that would run code from outside the release. This is not an error, because most are never run.
 pub(super) fn warning(root: &Path, entries: &Entries) -> Option<String> {
-    let programs =
-        entries.iter().filter(|(_, found)| found.is_file() && found.permissions().mode() & 0o111 != 0);
+    let programs = entries
+        .iter()
+        .filter(|(_, metadata)| metadata.is_file() && metadata.permissions().mode() & 0o111 != 0);
     let mut found: Vec<_> =
         programs.filter_map(|(path, _)| Some((path.clone(), interpreter(root, path)?))).collect();
     // List the scripts that the release's entry points use first.
@@ -34,7 +35,7 @@ pub(super) fn warning(root: &Path, entries: &Entries) -> Option<String> {
     Some(format!(
         "the first line of {} points into the build folder, so it would run code from outside the release. \
          Start such a script through the release's own interpreter: `exec {} {}`",
-        render::some_of(&names, MAX_LISTED_SCRIPTS),
+        render::join_truncated(&names, MAX_LISTED_SCRIPTS),
         interpreter.display(),
         script.display()
     ))
@@ -49,21 +50,23 @@ fn interpreter(root: &Path, script: &Path) -> Option<PathBuf> {
     let second = lines.next().and_then(|line| line.strip_prefix("'''exec' ")).unwrap_or_default();
     let words = first.split_whitespace().chain(second.split_whitespace()).chain(second.split('"'));
     let paths = words.map(Path::new).filter(|path| path.is_absolute());
-    paths.into_iter().find_map(|path| inside(root, path).or_else(|| moved(root, script, path)))
+    paths
+        .into_iter()
+        .find_map(|path| path_in_release(root, path).or_else(|| relocated_interpreter(root, script, path)))
 }
 
 /// Resolves symlinks in the parent directory only, because the interpreter is often a symlink out of the release.
-fn inside(root: &Path, path: &Path) -> Option<PathBuf> {
+fn path_in_release(root: &Path, path: &Path) -> Option<PathBuf> {
     let resolved = path.parent()?.canonicalize().ok()?.join(path.file_name()?);
     Some(resolved.strip_prefix(root).ok()?.to_owned())
 }
 
 /// Detects a directory that was copied after the build: `venv/bin/shop` refers to `/build/venv/bin/python3`, and the
 /// release has `venv/bin/python3`.
-fn moved(root: &Path, script: &Path, path: &Path) -> Option<PathBuf> {
+fn relocated_interpreter(root: &Path, script: &Path, path: &Path) -> Option<PathBuf> {
     let sibling = script.with_file_name(path.file_name()?);
     let is_copy =
-        2 < sibling.components().count() && path.ends_with(&sibling) && path != Path::new("/").join(&sibling);
+        sibling.components().count() > 2 && path.ends_with(&sibling) && path != Path::new("/").join(&sibling);
     (is_copy && root.join(&sibling).symlink_metadata().is_ok()).then_some(sibling)
 }
 

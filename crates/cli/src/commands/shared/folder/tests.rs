@@ -19,7 +19,7 @@ fn open(root: &TempDir, patterns: &[&str]) -> Folder {
 }
 
 fn files(folder: &Folder) -> String {
-    let files = folder.entries.iter().filter(|(_, found)| found.is_file());
+    let files = folder.entries.iter().filter(|(_, metadata)| metadata.is_file());
     files.map(|(path, _)| path.to_str().unwrap()).collect::<Vec<_>>().join(" ")
 }
 

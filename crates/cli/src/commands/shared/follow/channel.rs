@@ -1,4 +1,4 @@
-//! Detects a channel whose release has no rollout to watch.
+//! Detects that a service's release channel names a release for which no rollout has started.
 
 use api::{
     Exit,
@@ -7,17 +7,17 @@ use api::{
 
 use crate::{failure::Failure, render};
 
-/// A channel whose release was refused or delayed after a rollout was requested.
-pub(super) struct Unpushed<'a> {
+/// A channel's release that the leader has refused or delayed, and that is newer than the watched rollout.
+pub(super) struct UnpushedRelease<'a> {
     service: &'a str,
     channel: &'a Channel,
     why: &'a str,
 }
 
-impl<'a> Unpushed<'a> {
+impl<'a> UnpushedRelease<'a> {
     pub(super) fn after(service: &'a ServiceStatus, rollout: u64) -> Option<Self> {
         let channel = service.channel.as_ref()?;
-        // A refusal stays on record after an operator has pushed by hand.
+        // The channel keeps its refusal on record even after an operator has pushed the release by hand.
         let open = service.active.iter().chain(&service.next).flat_map(|rollout| &rollout.target);
         let is_pushed = open.chain(&service.completed).any(|it| Some(&it.id) == channel.release.as_ref());
         let is_outdated = is_pushed || channel.revision.is_some_and(|revision| revision < rollout);
@@ -26,17 +26,17 @@ impl<'a> Unpushed<'a> {
     }
 
     /// Returns the reason to wait if the leader will retry the release. Fails otherwise.
-    pub(super) fn retried(&self) -> Result<String, Failure> {
+    pub(super) fn check_will_retry(&self) -> Result<String, Failure> {
         if self.channel.is_delayed() { Ok(self.delay()) } else { Err(self.failure()) }
     }
 
-    /// Like [`Self::retried`], but also fails if the retries may not succeed until an operator acts.
-    pub(super) fn expected_soon(&self) -> Result<String, Failure> {
-        if self.channel.is_blocked() { Err(self.failure()) } else { self.retried() }
+    /// Like [`Self::check_will_retry`], but also fails if the retries may not succeed until an operator acts.
+    pub(super) fn check_not_blocked(&self) -> Result<String, Failure> {
+        if self.channel.is_blocked() { Err(self.failure()) } else { self.check_will_retry() }
     }
 
     pub(super) fn warn(&self) {
-        render::warn(&self.expected_soon().unwrap_or_else(|_| self.refusal()));
+        render::warn(&self.check_not_blocked().unwrap_or_else(|_| self.refusal()));
     }
 
     fn delay(&self) -> String {

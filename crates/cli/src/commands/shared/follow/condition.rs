@@ -1,10 +1,10 @@
-//! Checks that a service serves before an earlier rollout's success is reported.
+//! Checks that a service is still up, before a command reports the success of an earlier rollout.
 
 use api::{Condition, Exit, v1::ServiceStatus};
 
 use crate::{failure::Failure, render};
 
-/// The result of a command that had nothing to do, if the service is down.
+/// How a command that had nothing to do reacts if the service is down.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum IfDown {
     Fail,
@@ -16,7 +16,8 @@ impl IfDown {
     pub(crate) fn check<'a>(self, services: impl Iterator<Item = &'a ServiceStatus>) -> Result<(), Failure> {
         let mut result = Ok(());
         for service in services {
-            let (name, capacity) = (&service.service, service.capacity());
+            let name = &service.service;
+            let capacity = service.capacity();
             let text = format!("{name} is {capacity}");
             let next = format!("see why: `deployinator status --service {name}`");
             match capacity.condition {

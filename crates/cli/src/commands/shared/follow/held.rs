@@ -29,17 +29,17 @@ pub(super) fn holds_of(status: &StatusResponse, rollout: Option<RolloutId>) -> V
             .active
             .iter()
             .chain(&service.next)
-            .any(|it| it.id == id && it.phase_word() == RolloutWord::Halted)
+            .any(|it| it.id == id && it.phase_kind() == RolloutWord::Halted)
         {
             return Vec::new();
         }
         let has = |name| service.holds.iter().any(|hold| hold.rollout == Some(id) && hold.name == name);
         let ahead =
-            service.active.as_ref().filter(|it| it.followed().0 == id || has("queued")).map(|it| it.id);
+            service.active.as_ref().filter(|it| it.watched_id().0 == id || has("queued")).map(|it| it.id);
         let awaits_contract = has("contract_pending");
         let applies = |hold: &&Hold| match hold.rollout {
             Some(held) => held == id || Some(held) == ahead,
-            None => awaits_contract && holds_contract(hold),
+            None => awaits_contract && blocks_contract(hold),
         };
         holds.extend(service.holds.iter().filter(applies).map(|hold| (service.service.as_str(), hold)));
     }
@@ -64,18 +64,18 @@ fn causes<'a>(status: &'a StatusResponse, hold: &Hold, id: u64) -> Vec<(&'a str,
         _ if IN_PROGRESS.contains(&cause.name.as_str()) && !cause.waits_for_person() => true,
         // A contract can run while its service's rollout is held.
         Some(_) => !awaits_contract && cause.rollout == active,
-        None => awaits_contract && holds_contract(cause),
+        None => awaits_contract && blocks_contract(cause),
     };
     let holds = other.holds.iter().filter(|_| active != Some(id));
     holds.filter(applies).map(|cause| (other.service.as_str(), cause)).collect()
 }
 
-fn holds_contract(hold: &Hold) -> bool {
+fn blocks_contract(hold: &Hold) -> bool {
     matches!(hold.name.as_str(), "contract_failed" | "frozen")
 }
 
-/// Adds the services that the rollout waits for, because a watch reports only those of its own push. After a failed
-/// query, the next snapshot tries again.
+/// Adds to `status` the other services that the rollout waits for, because a watch reports only the services of its own
+/// push. A failed query is ignored, and retried with the next snapshot.
 pub(super) async fn add_blockers(client: &Client, status: &mut StatusResponse, rollout: Option<RolloutId>) {
     loop {
         let mut ahead = holds_of(status, rollout).into_iter().filter_map(|(_, hold)| hold.behind.as_deref());

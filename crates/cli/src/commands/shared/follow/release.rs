@@ -7,7 +7,7 @@ use api::{
 use model::{RolloutId, ServiceName, output::redact};
 use tokio::time::{Instant, sleep};
 
-use super::{FollowState, channel::Unpushed};
+use super::{FollowState, channel::UnpushedRelease};
 use crate::{
     commands::{
         Context,
@@ -30,16 +30,16 @@ enum Search<'a> {
 pub(super) async fn wait_for_rollout(
     context: &mut Context,
     service: &ServiceName,
-    typed: &str,
+    query: &str,
     state: &mut FollowState,
 ) -> Result<Option<Rollout>, Failure> {
-    let mut answered = Instant::now();
+    let mut last_response_at = Instant::now();
     loop {
         let outage = match read(context, service).await {
             Ok((history, status)) if !history.stale && !status.stale => {
-                (answered, state.no_agent, state.status) = (Instant::now(), None, status);
-                let now = state.status.service(service.as_str()).cloned().unwrap_or_default();
-                match search(&now, &history, typed)? {
+                (last_response_at, state.no_agent, state.status) = (Instant::now(), None, status);
+                let service_status = state.status.service(service.as_str()).cloned().unwrap_or_default();
+                match search(&service_status, &history, query)? {
                     Search::Found(rollout) => {
                         state.not_pushed = None;
                         return Ok(rollout.cloned());
@@ -52,7 +52,7 @@ pub(super) async fn wait_for_rollout(
             Err(error) if is_transient(&error) => error.to_string(),
             Err(error) => return Err(error.into()),
         };
-        if !state.has_timeout && OUTAGE_TIMEOUT < answered.elapsed() {
+        if !state.has_timeout && last_response_at.elapsed() > OUTAGE_TIMEOUT {
             let next = "check the agents: `deployinator cluster show`";
             return Err(Failure::new(Exit::Unavailable, format!("watch {service}: {outage}"), Some(next)));
         }
@@ -70,64 +70,78 @@ async fn read(
 }
 
 fn search<'a>(
-    now: &'a ServiceStatus,
+    service_status: &'a ServiceStatus,
     history: &'a HistoryResponse,
-    typed: &str,
+    query: &str,
 ) -> Result<Search<'a>, Failure> {
-    let all = now.next.iter().chain(&now.active).chain(&history.rollouts);
+    let all = service_status.next.iter().chain(&service_status.active).chain(&history.rollouts);
     let requested = all.filter(|it| !it.is_undo() && it.kind() != RolloutKind::Restart);
     let is_labelled = |rollout: &&Rollout| {
-        rollout.provenance.as_ref().is_some_and(|from| is_same_revision(&from.git_rev, typed))
-            || rollout.target.as_ref().is_some_and(|target| is_source(target, typed))
+        rollout.provenance.as_ref().is_some_and(|provenance| is_same_revision(&provenance.git_rev, query))
+            || rollout.target.as_ref().is_some_and(|target| is_source(target, query))
     };
     let mut ids: Vec<&String> =
         requested.clone().filter(is_labelled).flat_map(|it| &it.target).map(|it| &it.id).collect();
-    // A commit that does not change the release gets no rollout, so only the status and the channel have its name.
-    ids.extend(now.completed.iter().filter(|_| is_same_revision(now.git_rev(), typed)).map(|it| &it.id));
-    let naming = now.channel.as_ref().filter(|channel| names(channel, typed));
-    ids.extend(naming.and_then(|channel| channel.release.as_ref()));
-    let known =
-        || lookup::releases(Some(now), history).map(|it| &it.id).filter(|id| matches_prefix(id, typed));
+    // A commit that does not change the release gets no rollout, so only the status and the channel record it.
+    ids.extend(
+        service_status
+            .completed
+            .iter()
+            .filter(|_| is_same_revision(service_status.git_rev(), query))
+            .map(|it| &it.id),
+    );
+    let matching_channel = service_status.channel.as_ref().filter(|channel| channel_matches(channel, query));
+    ids.extend(matching_channel.and_then(|channel| channel.release.as_ref()));
+    let known = || {
+        lookup::releases(Some(service_status), history)
+            .map(|it| &it.id)
+            .filter(|id| matches_prefix(id, query))
+    };
     if known().next().is_some() {
-        let id = lookup::release(known(), typed, &format!("watch {}", now.service), "")?;
+        let id = lookup::release(known(), query, &format!("watch {}", service_status.service), "")?;
         ids.extend(known().find(|known| **known == id));
     }
     let newest = requested
         .filter(|it| it.target.as_ref().is_some_and(|it| ids.contains(&&it.id)))
         .max_by_key(|it| it.id);
-    if naming.is_some()
-        && let Some(unpushed) = Unpushed::after(now, newest.map_or(0, |it| it.id))
+    if matching_channel.is_some()
+        && let Some(unpushed) = UnpushedRelease::after(service_status, newest.map_or(0, |it| it.id))
     {
-        return Ok(Search::NotPushed(unpushed.retried()?));
+        return Ok(Search::NotPushed(unpushed.check_will_retry()?));
     }
-    let is_left = now.active.as_ref().is_some_and(|it| it.kind() == RolloutKind::Rollback);
-    let is_current = !is_left && !now.mixed && now.completed.as_ref().is_some_and(|it| ids.contains(&&it.id));
+    let is_rolling_back = service_status.active.as_ref().is_some_and(|it| it.kind() == RolloutKind::Rollback);
+    let is_current = !is_rolling_back
+        && !service_status.mixed
+        && service_status.completed.as_ref().is_some_and(|it| ids.contains(&&it.id));
     match newest {
         Some(rollout) if rollout.exit_code() == Some(0) && !is_current => {
-            Err(replaced(now, history, rollout))
+            Err(replaced_error(service_status, history, rollout))
         }
         None if !is_current => {
-            // The refusal may concern this release: older agents do not report the channel's commit.
-            let problem = now.channel.as_ref().and_then(|it| it.trouble.as_ref().or(it.refused.as_ref()));
+            // Mention the channel's problem, which may concern this release. The CLI cannot always tell, because older
+            // agents do not report the channel's commit.
+            let problem =
+                service_status.channel.as_ref().and_then(|it| it.trouble.as_ref().or(it.refused.as_ref()));
             let problem = problem.map(|why| format!(" (channel: {why})")).unwrap_or_default();
-            Ok(Search::NotPushed(format!("{typed} has not been pushed yet{problem}")))
+            Ok(Search::NotPushed(format!("{query} has not been pushed yet{problem}")))
         }
         _ => Ok(Search::Found(newest)),
     }
 }
 
-fn names(channel: &Channel, typed: &str) -> bool {
+fn channel_matches(channel: &Channel, query: &str) -> bool {
     // The last part of a store path is its id, even if the path could not be resolved.
     let name = channel.source().rsplit('/').next().filter(|_| channel.source().starts_with('/'));
-    is_same_revision(channel.git_rev(), typed)
-        || channel.source() == redact(typed)
-        || channel.release.as_deref().or(name).is_some_and(|id| matches_prefix(id, typed))
+    is_same_revision(channel.git_rev(), query)
+        || channel.source() == redact(query)
+        || channel.release.as_deref().or(name).is_some_and(|id| matches_prefix(id, query))
 }
 
 /// The error for a rollout that completed, but whose release the service has left since.
-fn replaced(now: &ServiceStatus, history: &HistoryResponse, rollout: &Rollout) -> Failure {
-    let (service, release) = (&now.service, rollout.target.as_ref().map_or("", |it| &it.id));
-    let mut later = now.active.iter().chain(&history.rollouts).filter(|it| rollout.id < it.id);
+fn replaced_error(service_status: &ServiceStatus, history: &HistoryResponse, rollout: &Rollout) -> Failure {
+    let service = &service_status.service;
+    let release = rollout.target.as_ref().map_or("", |it| &it.id);
+    let mut later = service_status.active.iter().chain(&history.rollouts).filter(|it| rollout.id < it.id);
     let is_rolled_back = later.any(|it| {
         it.kind() == RolloutKind::Rollback && it.before.as_ref().is_some_and(|it| it.id == release)
     });

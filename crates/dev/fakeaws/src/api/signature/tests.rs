@@ -16,7 +16,10 @@ const EMPTY_HASH: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca49599
 
 fn call(method: Method, path: &str, query: &str, headers: &[(&str, &str)]) -> Call {
     let header = |(name, value): &(&str, &str)| {
-        (name.parse::<HeaderName>().expect("missing name"), value.parse().expect("missing value"))
+        (
+            name.parse::<HeaderName>().expect("invalid header name"),
+            value.parse().expect("invalid header value"),
+        )
     };
     let headers: HeaderMap = headers.iter().map(header).collect();
     let path = path.to_owned();
@@ -115,7 +118,7 @@ fn signed_get(key: &Key, secret: &str, at: SystemTime) -> Call {
         key.id,
         &date[..8],
     );
-    call.headers.insert(AUTHORIZATION, authorization.parse().expect("missing value"));
+    call.headers.insert(AUTHORIZATION, authorization.parse().expect("invalid header value"));
     call
 }
 
@@ -142,7 +145,7 @@ fn check_rejects_wrong_secret_and_modified_requests() {
         ("authorization", "AWS4-HMAC-SHA256 Credential=AKID", (400, "AuthorizationHeaderMalformed")),
     ] {
         let mut changed = good();
-        changed.headers.insert(name, value.parse().expect("missing value"));
+        changed.headers.insert(name, value.parse().expect("invalid header value"));
         assert_eq!(verify(&changed), Err(api_error), "{name}: {value}");
     }
     let another = Call { path: "/releases/a".to_owned(), ..good() };

@@ -45,26 +45,26 @@ pub(crate) struct Mismatch {
 }
 
 impl Facts {
-    pub(crate) fn of(raw: &RawResponse, call: &Call, names: &Names) -> Self {
+    pub(crate) fn extract(raw: &RawResponse, call: &Call, names: &Names) -> Self {
         let mut fields = BTreeMap::from([("status".to_owned(), raw.status.to_string())]);
         let mut record = |fact: &str, text: String| fields.insert(fact.to_owned(), text);
-        let named = |text: &str| named(text.to_owned(), names);
+        let with_placeholders = |text: &str| with_placeholders(text.to_owned(), names);
         if raw.status >= 400 {
             record("error", raw.texts("Code").join(", "));
         } else {
-            for element in &call.tell {
-                record(element, in_any_order(&raw.texts(element), names));
+            for element in &call.compare {
+                record(element, join_sorted(&raw.texts(element), names));
             }
             for element in &call.count {
                 record(&format!("number of {element}"), raw.texts(element).len().to_string());
             }
-            if let Some(key) = &call.pair {
+            if let Some(key) = &call.attribute {
                 let values = raw.texts("Key").into_iter().zip(raw.texts("Value"));
                 let value = values.filter(|(known, _)| known == key).map(|(_, value)| value).next();
-                record(key, named(value.unwrap_or_default()));
+                record(key, with_placeholders(value.unwrap_or_default()));
             }
-            if call.whole {
-                record("body", named(&raw.body));
+            if call.compare_body {
+                record("body", with_placeholders(&raw.body));
             }
         }
         let elements = if raw.body.trim_start().starts_with('<') { raw.elements() } else { BTreeSet::new() };
@@ -73,14 +73,15 @@ impl Facts {
 }
 
 /// Replaces ids with names, then sorts. The APIs guarantee no order, and random ids would sort differently.
-fn in_any_order(texts: &[&str], names: &Names) -> String {
-    let mut texts: Vec<String> = texts.iter().map(|&text| named(text.to_owned(), names)).collect();
+fn join_sorted(texts: &[&str], names: &Names) -> String {
+    let mut texts: Vec<String> =
+        texts.iter().map(|&text| with_placeholders(text.to_owned(), names)).collect();
     texts.sort_unstable();
     texts.join(", ")
 }
 
-/// Replaces known values with their `$name` placeholders.
-fn named(text: String, names: &Names) -> String {
+/// Replaces known values with their `$name` placeholders. Skips `$kept`, the text captured from an earlier response.
+fn with_placeholders(text: String, names: &Names) -> String {
     names.iter().filter(|(name, _)| *name != "kept").fold(text, |text, (name, value)| {
         if value.len() < 3 { text } else { text.replace(value.as_str(), &format!("${name}")) }
     })
@@ -88,7 +89,7 @@ fn named(text: String, names: &Names) -> String {
 
 /// The differences between two responses to a call.
 pub(crate) fn compare(call: &str, ours: &Facts, theirs: &Facts) -> Vec<Mismatch> {
-    let found = |fact: &str, fakeaws: &str, moto: &str| Mismatch {
+    let mismatch = |fact: &str, fakeaws: &str, moto: &str| Mismatch {
         call: call.to_owned(),
         fact: fact.to_owned(),
         fakeaws: fakeaws.to_owned(),
@@ -97,16 +98,16 @@ pub(crate) fn compare(call: &str, ours: &Facts, theirs: &Facts) -> Vec<Mismatch>
     let empty = String::new();
     let facts: BTreeSet<&String> = ours.fields.keys().chain(theirs.fields.keys()).collect();
     let mismatches = facts.into_iter().filter_map(|fact| {
-        let our = ours.fields.get(fact).unwrap_or(&empty);
-        let their = theirs.fields.get(fact).unwrap_or(&empty);
-        (our != their).then(|| found(fact, our, their))
+        let our_value = ours.fields.get(fact).unwrap_or(&empty);
+        let their_value = theirs.fields.get(fact).unwrap_or(&empty);
+        (our_value != their_value).then(|| mismatch(fact, our_value, their_value))
     });
     let mut all: Vec<Mismatch> = mismatches.collect();
     // An error document is not comparable with a successful one.
     let comparable = !theirs.elements.is_empty() && ours.fields.get("status") == theirs.fields.get("status");
     let only_ours: Vec<&str> = ours.elements.difference(&theirs.elements).map(String::as_str).collect();
     if comparable && !only_ours.is_empty() {
-        all.push(found("elements", &only_ours.join(", "), ""));
+        all.push(mismatch("elements", &only_ours.join(", "), ""));
     }
     all
 }
@@ -119,7 +120,7 @@ mod tests {
     fn comparison_ignores_the_order_of_ids() {
         let sorted = |one: &str, two: &str| {
             let names = Names::from([("one".to_owned(), one.to_owned()), ("two".to_owned(), two.to_owned())]);
-            in_any_order(&[one, two], &names)
+            join_sorted(&[one, two], &names)
         };
         assert_eq!(sorted("i-aaa", "i-bbb"), "$one, $two");
         assert_eq!(sorted("i-bbb", "i-aaa"), "$one, $two");

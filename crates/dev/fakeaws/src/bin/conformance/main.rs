@@ -1,8 +1,8 @@
 //! Sends the same requests to fakeaws and to moto, an independent AWS mock in Python, and compares the responses.
 //! `cargo xtask conformance` installs moto and runs this program.
 //!
-//! Guarantees: the run fails on an unlisted difference, and on a listed one that no longer occurs. Each listed
-//! difference cites the AWS document that defines the correct behaviour.
+//! Guarantees: the run fails on a difference that `conformance/differences.toml` does not list, and on a listed one
+//! that no longer occurs. Each listed difference cites the AWS document that defines the correct behaviour.
 //!
 //! Out of scope: real AWS, which this program must never contact.
 
@@ -18,7 +18,7 @@ use clap::Parser;
 use self::{
     facts::Mismatch,
     steps::{Difference, Step},
-    worlds::World,
+    worlds::Account,
 };
 
 /// Compares fakeaws with moto.
@@ -49,28 +49,30 @@ fn main() -> ExitCode {
 async fn run(arguments: &Arguments) -> Result<usize> {
     let steps = steps::steps()?;
     let listed = steps::differences()?;
-    let mut ours = World::fakeaws().await.context("create an account in fakeaws")?;
-    let mut theirs = World::moto(&arguments.python).await.context("create an account in moto")?;
-    let mut found = Vec::new();
+    let mut ours = Account::fakeaws().await.context("create an account in fakeaws")?;
+    let mut theirs = Account::moto(&arguments.python).await.context("create an account in moto")?;
+    let mut observed = Vec::new();
     let mut calls = 0;
     for step in &steps {
         match step {
-            Step::Act(act) => {
-                ours.act(act).await.with_context(|| format!("{act} in fakeaws"))?;
-                theirs.act(act).await.with_context(|| format!("{act} in moto"))?;
+            Step::Action(action) => {
+                ours.apply_action(action).await.with_context(|| format!("{action} in fakeaws"))?;
+                theirs.apply_action(action).await.with_context(|| format!("{action} in moto"))?;
             }
             Step::Call(call) => {
-                let our = ours.ask(call).await.with_context(|| format!("ask fakeaws: {}", call.name))?;
-                let their = theirs.ask(call).await.with_context(|| format!("ask moto: {}", call.name))?;
+                let our_facts =
+                    ours.fetch_facts(call).await.with_context(|| format!("ask fakeaws: {}", call.name))?;
+                let their_facts =
+                    theirs.fetch_facts(call).await.with_context(|| format!("ask moto: {}", call.name))?;
                 if arguments.verbose {
-                    println!("{}\n  fakeaws {our:?}\n  moto    {their:?}", call.name);
+                    println!("{}\n  fakeaws {our_facts:?}\n  moto    {their_facts:?}", call.name);
                 }
-                found.extend(facts::compare(&call.name, &our, &their));
+                observed.extend(facts::compare(&call.name, &our_facts, &their_facts));
                 calls += 1;
             }
         }
     }
-    let problems = find_problems(&found, &listed);
+    let problems = find_problems(&observed, &listed);
     for problem in &problems {
         println!("{problem}");
     }
@@ -82,16 +84,19 @@ async fn run(arguments: &Arguments) -> Result<usize> {
 }
 
 /// Reports unlisted differences, and listed ones that did not occur.
-fn find_problems(found: &[Mismatch], listed: &[Difference]) -> Vec<String> {
+fn find_problems(observed: &[Mismatch], listed: &[Difference]) -> Vec<String> {
     let listed: Vec<Mismatch> = listed.iter().flat_map(Difference::facts).collect();
-    let new = found.iter().filter(|found| !listed.contains(found)).map(|found| ("not listed", found));
-    let gone = listed.iter().filter(|listed| !found.contains(listed));
-    let problems = new.chain(gone.map(|listed| ("listed but not observed", listed)));
-    let text = |(what, about): (&str, &Mismatch)| {
-        let Mismatch { call, fact, fakeaws, moto } = about;
-        format!("{what}: {call}: {fact}: fakeaws {fakeaws:?}, moto {moto:?}")
+    let unlisted = observed
+        .iter()
+        .filter(|observed| !listed.contains(observed))
+        .map(|observed| ("not listed", observed));
+    let stale = listed.iter().filter(|listed| !observed.contains(listed));
+    let problems = unlisted.chain(stale.map(|listed| ("listed but not observed", listed)));
+    let describe = |(label, mismatch): (&str, &Mismatch)| {
+        let Mismatch { call, fact, fakeaws, moto } = mismatch;
+        format!("{label}: {call}: {fact}: fakeaws {fakeaws:?}, moto {moto:?}")
     };
-    problems.map(text).collect()
+    problems.map(describe).collect()
 }
 
 /// The values of the `$name` placeholders in requests and facts.
@@ -105,7 +110,7 @@ mod tests {
     fn unlisted_and_stale_differences_are_reported() {
         let listed = steps::differences().unwrap();
         assert!(listed.iter().all(|difference| difference.document.len() > 20));
-        let found = |moto: &str| Mismatch {
+        let mismatch = |moto: &str| Mismatch {
             call: "a".to_owned(),
             fact: "status".to_owned(),
             fakeaws: "200".to_owned(),
@@ -118,10 +123,10 @@ mod tests {
             moto: status("500"),
             document: String::new(),
         }];
-        assert!(find_problems(&[found("500")], &entry).is_empty());
-        assert_eq!(find_problems(&[found("501")], &entry).len(), 2);
+        assert!(find_problems(&[mismatch("500")], &entry).is_empty());
+        assert_eq!(find_problems(&[mismatch("501")], &entry).len(), 2);
         assert_eq!(find_problems(&[], &entry).len(), 1);
-        assert_eq!(find_problems(&[found("500")], &[]).len(), 1);
+        assert_eq!(find_problems(&[mismatch("500")], &[]).len(), 1);
     }
 
     #[test]
@@ -131,10 +136,10 @@ mod tests {
             .iter()
             .filter_map(|step| if let Step::Call(call) = step { Some(call.name.as_str()) } else { None })
             .collect();
-        let all = names.len();
+        let total = names.len();
         names.sort_unstable();
         names.dedup();
-        assert!(all > 40 && names.len() == all, "{all} calls, {} names", names.len());
+        assert!(total > 40 && names.len() == total, "{total} calls, {} names", names.len());
         let facts = facts::Facts::default();
         assert!(facts::compare("a", &facts, &facts).is_empty());
     }

@@ -7,10 +7,10 @@ use serde::Deserialize;
 
 use crate::facts::Mismatch;
 
-/// One step of the list.
+/// One step of `calls.toml`: an action that changes both accounts, or a call whose responses are compared.
 #[derive(Debug)]
 pub(crate) enum Step {
-    Act(String),
+    Action(String),
     Call(Box<Call>),
 }
 
@@ -19,14 +19,19 @@ pub(crate) enum Step {
 pub(crate) struct Call {
     pub(crate) name: String,
     pub(crate) service: String,
-    pub(crate) ask: RequestSpec,
+    pub(crate) spec: RequestSpec,
     pub(crate) is_signed: bool,
-    pub(crate) until: Option<String>,
-    pub(crate) tell: Vec<String>,
+    /// Repeat the call to fakeaws until the target has this state.
+    pub(crate) until_state: Option<String>,
+    /// The elements whose texts are compared.
+    pub(crate) compare: Vec<String>,
+    /// The elements whose numbers of occurrences are compared.
     pub(crate) count: Vec<String>,
-    pub(crate) keep: Option<String>,
-    pub(crate) pair: Option<String>,
-    pub(crate) whole: bool,
+    /// The element whose text later calls can use as `$kept`.
+    pub(crate) capture: Option<String>,
+    /// The `Key` whose `Value` is compared.
+    pub(crate) attribute: Option<String>,
+    pub(crate) compare_body: bool,
 }
 
 #[derive(Debug)]
@@ -52,7 +57,7 @@ impl Difference {
     /// One entry per differing fact.
     pub(crate) fn facts(&self) -> impl Iterator<Item = Mismatch> {
         let facts: BTreeSet<&String> = self.fakeaws.keys().chain(self.moto.keys()).collect();
-        let value = |by: &BTreeMap<String, String>, fact| by.get(fact).cloned().unwrap_or_default();
+        let value = |values: &BTreeMap<String, String>, fact| values.get(fact).cloned().unwrap_or_default();
         facts.into_iter().map(move |fact| Mismatch {
             call: self.call.clone(),
             fact: fact.clone(),
@@ -64,28 +69,34 @@ impl Difference {
 
 #[derive(Deserialize)]
 struct Steps {
-    step: Vec<Fragment>,
+    step: Vec<RawStep>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Fragment {
-    act: Option<String>,
+struct RawStep {
+    #[serde(rename = "act")]
+    action: Option<String>,
     name: Option<String>,
     service: Option<String>,
     form: Option<String>,
     request: Option<String>,
     #[serde(default)]
     unsigned: bool,
-    until: Option<String>,
+    #[serde(rename = "until")]
+    until_state: Option<String>,
     #[serde(default)]
-    tell: Vec<String>,
+    #[serde(rename = "tell")]
+    compare: Vec<String>,
     #[serde(default)]
     count: Vec<String>,
-    keep: Option<String>,
-    pair: Option<String>,
+    #[serde(rename = "keep")]
+    capture: Option<String>,
+    #[serde(rename = "pair")]
+    attribute: Option<String>,
     #[serde(default)]
-    whole: bool,
+    #[serde(rename = "whole")]
+    compare_body: bool,
 }
 
 #[derive(Deserialize)]
@@ -96,9 +107,9 @@ struct Differences {
 
 /// The list of steps.
 pub(crate) fn steps() -> Result<Vec<Step>> {
-    let read: Steps =
+    let parsed: Steps =
         toml::from_str(include_str!("../../../conformance/calls.toml")).context("read calls.toml")?;
-    read.step.into_iter().map(step).collect()
+    parsed.step.into_iter().map(parse_step).collect()
 }
 
 /// The table of differences.
@@ -114,15 +125,27 @@ pub(crate) fn differences() -> Result<Vec<Difference>> {
     Ok(difference)
 }
 
-fn step(fragment: Fragment) -> Result<Step> {
-    let Fragment { act, name, service, form, request, unsigned, until, tell, count, keep, pair, whole } =
-        fragment;
-    if let Some(act) = act {
-        return Ok(Step::Act(act));
+fn parse_step(raw: RawStep) -> Result<Step> {
+    let RawStep {
+        action,
+        name,
+        service,
+        form,
+        request,
+        unsigned,
+        until_state,
+        compare,
+        count,
+        capture,
+        attribute,
+        compare_body,
+    } = raw;
+    if let Some(action) = action {
+        return Ok(Step::Action(action));
     }
     let name = name.context("step has no name")?;
     let service = service.with_context(|| format!("{name}: no service"))?;
-    let ask = match (form, request.as_deref().and_then(|request| request.split_once(' '))) {
+    let spec = match (form, request.as_deref().and_then(|request| request.split_once(' '))) {
         (Some(form), None) => RequestSpec::Form(form),
         (None, Some((method, path))) => {
             RequestSpec::Request { method: method.to_owned(), path: path.to_owned() }
@@ -130,5 +153,16 @@ fn step(fragment: Fragment) -> Result<Step> {
         _ => bail!("{name}: either a form or a request"),
     };
     let is_signed = !unsigned && service != "imds";
-    Ok(Step::Call(Box::new(Call { name, service, ask, is_signed, until, tell, count, keep, pair, whole })))
+    Ok(Step::Call(Box::new(Call {
+        name,
+        service,
+        spec,
+        is_signed,
+        until_state,
+        compare,
+        count,
+        capture,
+        attribute,
+        compare_body,
+    })))
 }

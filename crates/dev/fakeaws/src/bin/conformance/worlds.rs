@@ -10,8 +10,8 @@ use std::{
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
 use fakeaws::{
-    AccessKey, Act, GroupOptions, NewBalancer, NewInstance, NewKey, NewListener, Options, Server, Settings,
-    TargetType,
+    AccessKey, GroupOptions, InstanceAction, NewBalancer, NewInstance, NewKey, NewListener, Options, Server,
+    Settings, TargetType,
 };
 use http_body_util::{BodyExt, Full};
 use hyper::{Request, Response};
@@ -33,15 +33,15 @@ const DEADLINE: Duration = Duration::from_secs(60);
 const REGION: &str = "eu-central-1";
 
 /// An account in fakeaws or moto.
-pub(crate) struct World {
-    kind: Kind,
+pub(crate) struct Account {
+    backend: Backend,
     api: String,
     metadata: String,
     key: AccessKey,
     names: Names,
 }
 
-enum Kind {
+enum Backend {
     Fakeaws {
         server: Server,
         _services: [Tasks; 2],
@@ -52,7 +52,7 @@ enum Kind {
     },
 }
 
-impl World {
+impl Account {
     /// Starts fakeaws and sets up the account.
     pub(crate) async fn fakeaws() -> Result<Self> {
         let settings = Settings {
@@ -63,12 +63,12 @@ impl World {
         };
         let server = Server::start(Options { settings, ..Options::default() }).await?;
         let control = server.control();
-        let one_ip = Ipv4Addr::new(127, 0, 0, 2);
-        let two_ip = Ipv4Addr::new(127, 0, 0, 3);
-        let (first, port) = service(SocketAddr::from((one_ip, 0))).await?;
-        let (second, _) = service(SocketAddr::from((two_ip, port))).await?;
+        let first_ip = Ipv4Addr::new(127, 0, 0, 2);
+        let second_ip = Ipv4Addr::new(127, 0, 0, 3);
+        let (first, port) = start_service(SocketAddr::from((first_ip, 0))).await?;
+        let (second, _) = start_service(SocketAddr::from((second_ip, port))).await?;
         let mut names = Names::from([("port".to_owned(), port.to_string())]);
-        for (name, ip) in [("one", one_ip), ("two", two_ip)] {
+        for (name, ip) in [("one", first_ip), ("two", second_ip)] {
             let new = NewInstance { private_ipv4: Some(ip), ..tagged("prod") };
             names.insert(name.to_owned(), control.launch(&new).await?.id);
         }
@@ -85,6 +85,7 @@ impl World {
             ..GroupOptions::default()
         };
         let ips = GroupOptions { target_type: TargetType::Ip, health_port: Some(1), ..options.clone() };
+        // `$group` has instance targets, `$ips` has IP targets, and `$loose` is attached to no load balancer.
         for (name, options) in [("group", options.clone()), ("ips", ips), ("loose", options)] {
             let group_name = if name == "group" { "web" } else { name };
             names.insert(name.to_owned(), control.put_group(group_name, &options).await?.arn);
@@ -98,7 +99,13 @@ impl World {
         let metadata = control.open_metadata(&names["one"], ([127, 0, 0, 1], 0).into()).await?.to_string();
         let key = control.make_key(&NewKey::user("conformance")).await?;
         let api = server.api_url().trim_start_matches("http://").to_owned();
-        Ok(Self { kind: Kind::Fakeaws { server, _services: [first, second] }, api, metadata, key, names })
+        Ok(Self {
+            backend: Backend::Fakeaws { server, _services: [first, second] },
+            api,
+            metadata,
+            key,
+            names,
+        })
     }
 
     /// Starts moto and sets up the account.
@@ -107,21 +114,25 @@ impl World {
         let names = Names::from([("port".to_owned(), "8080".to_owned())]);
         // moto accepts any key.
         let key = AccessKey { id: "AKIDCONFORMANCE".to_owned(), secret: "none".to_owned(), token: None };
-        let mut world =
-            Self { kind: Kind::Moto { _process: process }, metadata: api.clone(), api, key, names };
+        let mut account =
+            Self { backend: Backend::Moto { _process: process }, metadata: api.clone(), api, key, names };
         for name in ["one", "two"] {
-            let id = world.run_instance("prod").await?;
-            world.names.insert(name.to_owned(), id);
+            let id = account.run_instance("prod").await?;
+            account.names.insert(name.to_owned(), id);
         }
         for _ in 0..10 {
-            world.run_instance("pages").await?;
+            account.run_instance("pages").await?;
         }
-        let subnets = world.query_texts("ec2", "Action=DescribeSubnets", "subnetId").await?;
-        let vpc = world.query_texts("ec2", "Action=DescribeVpcs", "vpcId").await?.remove(0);
+        let subnets = account.query_texts("ec2", "Action=DescribeSubnets", "subnetId").await?;
+        let vpc = account.query_texts("ec2", "Action=DescribeVpcs", "vpcId").await?.remove(0);
         let subnets: String =
             (1..).zip(subnets).map(|(n, subnet)| format!("&Subnets.member.{n}={subnet}")).collect();
-        world
-            .make("balancer", &format!("Action=CreateLoadBalancer&Name=front{subnets}"), "LoadBalancerArn")
+        account
+            .create_resource(
+                "balancer",
+                &format!("Action=CreateLoadBalancer&Name=front{subnets}"),
+                "LoadBalancerArn",
+            )
             .await?;
         for (name, kind) in [("group", "instance"), ("ips", "ip"), ("loose", "instance")] {
             let group_name = if name == "group" { "web" } else { name };
@@ -129,22 +140,22 @@ impl World {
                 "Action=CreateTargetGroup&Name={group_name}&Protocol=HTTP&Port=80&VpcId={vpc}&TargetType={kind}\
                  &HealthCheckPath=/healthz&Matcher.HttpCode=200"
             );
-            world.make(name, &form, "TargetGroupArn").await?;
+            account.create_resource(name, &form, "TargetGroupArn").await?;
         }
-        let group = &world.names["group"];
+        let group = &account.names["group"];
         let delay = format!(
             "Action=ModifyTargetGroupAttributes&TargetGroupArn={group}&Attributes.member.1.Value=1\
              &Attributes.member.1.Key=deregistration_delay.timeout_seconds"
         );
-        world.query_texts("elb", &delay, "Key").await?;
+        account.query_texts("elb", &delay, "Key").await?;
         for (group, port) in [("ips", 81), ("group", 80)] {
-            let balancer = &world.names["balancer"];
-            let group = &world.names[group];
+            let balancer = &account.names["balancer"];
+            let group = &account.names[group];
             let form = format!(
                 "Action=CreateListener&LoadBalancerArn={balancer}&Protocol=HTTP&Port={port}\
                  &DefaultActions.member.1.Type=forward&DefaultActions.member.1.TargetGroupArn={group}"
             );
-            world.make("listener", &form, "ListenerArn").await?;
+            account.create_resource("listener", &form, "ListenerArn").await?;
         }
         for path in ["/bucket", "/bucket/key"] {
             let body = if path == "/bucket" {
@@ -154,10 +165,10 @@ impl World {
             } else {
                 "/nix/store/one".to_owned()
             };
-            let raw = request(&world.api, "PUT", path, Some((&world.key, "s3")), body).await?;
+            let raw = request(&account.api, "PUT", path, Some((&account.key, "s3")), body).await?;
             ensure!(raw.status == 200, "PUT {path}: {}", raw.body);
         }
-        Ok(world)
+        Ok(account)
     }
 
     /// Launches a single instance, because moto paginates by reservation.
@@ -170,7 +181,7 @@ impl World {
         self.query_texts("ec2", &form, "instanceId").await?.pop().context("no instance was launched")
     }
 
-    async fn make(&mut self, name: &str, form: &str, element: &str) -> Result<()> {
+    async fn create_resource(&mut self, name: &str, form: &str, element: &str) -> Result<()> {
         let arn = self.query_texts("elb", form, element).await?.into_iter().next();
         self.names.insert(name.to_owned(), arn.with_context(|| format!("no {element} of {name}"))?);
         Ok(())
@@ -182,22 +193,22 @@ impl World {
         Ok(raw.texts(element).into_iter().map(str::to_owned).collect())
     }
 
-    /// Applies an action such as `stop one`, through the backend's own API.
-    pub(crate) async fn act(&self, act: &str) -> Result<()> {
-        let (verb, name) = act.split_once(' ').context("expected a verb and a name")?;
+    /// Applies an action through the backend's own API. For example, `stop one` stops the instance named `one`.
+    pub(crate) async fn apply_action(&self, action: &str) -> Result<()> {
+        let (verb, name) = action.split_once(' ').context("expected a verb and a name")?;
         let id = self.names.get(name).with_context(|| format!("unknown name {name}"))?;
         if verb == "register" {
             return self.register(id).await;
         }
         let (control_action, api_action) = match verb {
-            "stop" => (Act::Stop, "StopInstances"),
-            "start" => (Act::Start, "StartInstances"),
-            "terminate" => (Act::Terminate, "TerminateInstances"),
-            _ => bail!("unknown action {act}"),
+            "stop" => (InstanceAction::Stop, "StopInstances"),
+            "start" => (InstanceAction::Start, "StartInstances"),
+            "terminate" => (InstanceAction::Terminate, "TerminateInstances"),
+            _ => bail!("unknown action {action}"),
         };
-        match &self.kind {
-            Kind::Fakeaws { server, .. } => server.control().act(id, control_action).await?,
-            Kind::Moto { .. } => {
+        match &self.backend {
+            Backend::Fakeaws { server, .. } => server.control().act(id, control_action).await?,
+            Backend::Moto { .. } => {
                 self.query_texts("ec2", &format!("Action={api_action}&InstanceId.1={id}"), "instanceId")
                     .await?;
             }
@@ -223,28 +234,35 @@ impl World {
         }
     }
 
-    /// Makes a call, and reads the facts from its answer.
-    pub(crate) async fn ask(&mut self, call: &Call) -> Result<Facts> {
+    /// Makes a call, and extracts the parts of its response that are compared.
+    pub(crate) async fn fetch_facts(&mut self, call: &Call) -> Result<Facts> {
         let began = Instant::now();
         loop {
             let raw = self.call_once(call).await?;
             let states = raw.texts("State");
-            let has_state = call.until.as_deref().is_none_or(|until| states == [until]);
-            if !has_state && matches!(self.kind, Kind::Fakeaws { .. }) {
-                ensure!(began.elapsed() < DEADLINE, "not {:?} after {DEADLINE:?}: {}", call.until, raw.body);
+            let has_state = call.until_state.as_deref().is_none_or(|until| states == [until]);
+            if !has_state && matches!(self.backend, Backend::Fakeaws { .. }) {
+                ensure!(
+                    began.elapsed() < DEADLINE,
+                    "not {:?} after {DEADLINE:?}: {}",
+                    call.until_state,
+                    raw.body
+                );
                 tokio::time::sleep(Duration::from_millis(50)).await;
                 continue;
             }
-            let facts = Facts::of(&raw, call, &self.names);
-            if let Some(kept) = call.keep.as_ref().and_then(|element| raw.texts(element).first().copied()) {
-                self.names.insert("kept".to_owned(), kept.to_owned());
+            let facts = Facts::extract(&raw, call, &self.names);
+            if let Some(captured) =
+                call.capture.as_ref().and_then(|element| raw.texts(element).first().copied())
+            {
+                self.names.insert("kept".to_owned(), captured.to_owned());
             }
             return Ok(facts);
         }
     }
 
     async fn call_once(&self, call: &Call) -> Result<RawResponse> {
-        match &call.ask {
+        match &call.spec {
             RequestSpec::Form(form) => {
                 let form = self
                     .names
@@ -277,7 +295,7 @@ fn tagged(cluster: &str) -> NewInstance {
 }
 
 /// Starts a healthy service, and returns its port.
-async fn service(address: SocketAddr) -> Result<(Tasks, u16)> {
+async fn start_service(address: SocketAddr) -> Result<(Tasks, u16)> {
     let listener = TcpListener::bind(address).await.with_context(|| format!("listen on {address}"))?;
     let port = listener.local_addr()?.port();
     let tasks = Tasks::default();
@@ -297,7 +315,7 @@ async fn start_moto(python: &Path) -> Result<(Child, String)> {
     let mut child = command.spawn().with_context(|| format!("start moto with {}", python.display()))?;
     let mut lines = BufReader::new(child.stderr.take().context("missing moto's stderr")?).lines();
     let mut output = Vec::new();
-    let found = tokio::time::timeout(DEADLINE, async {
+    let startup = tokio::time::timeout(DEADLINE, async {
         while let Some(line) = lines.next_line().await? {
             if let Some((_, url)) = line.split_once("Running on http://") {
                 return Ok(url.trim().to_owned());
@@ -306,7 +324,7 @@ async fn start_moto(python: &Path) -> Result<(Child, String)> {
         }
         bail!("moto exited: {}", output.join("\n"))
     });
-    let url = found.await.with_context(|| format!("moto did not start within {DEADLINE:?}"))??;
+    let url = startup.await.with_context(|| format!("moto did not start within {DEADLINE:?}"))??;
     // moto keeps logging, and would block on a full pipe.
     tokio::spawn(async move { while let Ok(Some(_)) = lines.next_line().await {} });
     Ok((child, url))

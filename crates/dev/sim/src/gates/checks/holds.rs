@@ -1,5 +1,5 @@
-//! A gate holds only while it is closed, and its remedies open it. It never holds rollbacks, maintenance, new hosts or
-//! stopped hosts.
+//! Checks that a gate blocks a rollout only while it is closed, and that the suggested remedies open it. A gate must
+//! never block rollbacks, maintenance, new hosts or stopped hosts.
 //!
 //! Most checks change a copy of the fleet, and plan again.
 
@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use model::{
     Revision, ServiceName,
-    fleet::{Act, Availability, Command, Fleet, MigrationState, PartState, Rollout, Service, Step},
-    planner::{self, GateWait, Hold, Plan, SystemWait, Why, WindowReading},
+    fleet::{Availability, Command, Fleet, MigrationState, Mutation, PartState, Rollout, Service, Step},
+    planner::{self, GateWait, Hold, HoldReason, Plan, SystemWait, WindowReading},
     time::WallTime,
 };
 
 use super::{Gates, Planning, Record, Verdict, closed_contract_gate, linked_rollouts, require};
 use crate::{
     coverage::Exception,
-    gates::{operators::carry_out, sources::window_at, wait_label},
+    gates::{operators::remedy_mutations, sources::window_at, wait_label},
 };
 
 impl Planning<'_> {
@@ -27,7 +27,7 @@ impl Planning<'_> {
 impl Gates {
     pub(super) fn check_holds(&mut self, fleet: &Fleet, planning: &Planning<'_>, plan: &Plan) -> Verdict {
         for (hold, ends_in) in &plan.holds {
-            let Why::Gate { wait } = &hold.why else { continue };
+            let HoldReason::Gate { wait } = &hold.why else { continue };
             self.hit(wait_label(wait));
             let service = &fleet.services[&hold.service];
             let rollout = hold.rollout.map(|id| &*service.rollouts[&id]);
@@ -46,7 +46,7 @@ impl Gates {
                 self.hit_rare("rolled-back release at a gate");
             }
             require(is_accurate, "P19", || format!("{} has a false hold: {wait}", hold.service))?;
-            if self.record.tried.insert((hold.clone(), rollout.map_or(0, |it| it.waves))) {
+            if self.record.checked_holds.insert((hold.clone(), rollout.map_or(0, |it| it.waves))) {
                 check_remedies(fleet, planning, hold, wait)?;
             }
             if let Some(active) = rollout.filter(|it| service.active == Some(it.id)) {
@@ -55,11 +55,11 @@ impl Gates {
                 let is_queued = service.next().is_some_and(|it| is_rollback(&self.record, service, it))
                     && !fleet.may_stage_next(&hold.service)
                     && service.migration_lock.is_none()
-                    && plan.acts.is_empty();
+                    && plan.mutations.is_empty();
                 require(!is_queued, "P19", || format!("a rollback is queued behind {}: {wait}", active.id))?;
             }
         }
-        if plan.acts.is_empty() { check_exempt_work(self, fleet, planning, plan) } else { Ok(()) }
+        if plan.mutations.is_empty() { check_exempt_work(self, fleet, planning, plan) } else { Ok(()) }
     }
 
     fn is_accurate(
@@ -70,14 +70,13 @@ impl Gates {
         ends_in: Option<Duration>,
         planning: &Planning<'_>,
     ) -> bool {
-        let record = self.record.of(rollout);
+        let record = self.record.rollout(rollout);
         let gate = service.policy.gates.iter().find(|it| it.name == wait.gate());
         let window = gate.and_then(|it| it.window.as_ref()).map(|it| window_at(it, planning.moment.at));
         let is_closed = match wait {
             GateWait::Frozen { .. } => self.record.is_frozen,
-            GateWait::Approval { has, .. } => {
-                gate.is_some_and(|it| record.approvals(it) == *has as usize && *has < it.approvals)
-            }
+            GateWait::Approval { has: approvals, .. } => gate
+                .is_some_and(|it| record.approvals(it) == *approvals as usize && *approvals < it.approvals),
             GateWait::Closed { .. } => {
                 matches!(window, Some(WindowReading::Closed { opens_in, .. }) if Some(opens_in) == ends_in)
             }
@@ -88,13 +87,14 @@ impl Gates {
         is_closed && !record.overridden.contains(wait.gate()) && !is_rollback(&self.record, service, rollout)
     }
 
-    /// Only a new push may keep the hosts of a downtime stopped, and only for its approvals or a freeze.
+    /// Checks that a gate does not keep hosts stopped for a downtime. The exception is a push that has not started, and
+    /// waits for approvals or for the end of a freeze.
     fn check_not_stranded(&self, fleet: &Fleet, rollout: &Rollout, wait: &GateWait) -> Verdict {
         let is_new = matches!(wait, GateWait::Approval { .. } | GateWait::Frozen { .. })
-            && !self.record.of(rollout).has_started;
+            && !self.record.rollout(rollout).has_started;
         let has_work = rollout.parts.values().any(|it| it.state == PartState::Pending);
         let is_stopped = linked_rollouts(fleet, rollout).filter(|it| it.downtime.stopped).any(|it| {
-            fleet.declaring(&it.service).any(|(host, host_service)| {
+            fleet.hosts_declaring(&it.service).any(|(host, host_service)| {
                 host_service.current.is_none()
                     && host_service.availability == Availability::Out
                     && it.parts.get(host).is_some_and(|part| part.state == PartState::Pending)
@@ -105,7 +105,8 @@ impl Gates {
         })
     }
 
-    /// At a gate, a host that runs nothing gets the completed release as if there were no rollout.
+    /// While a rollout waits at a gate, a host that runs nothing must get the last completed release, as if there were
+    /// no rollout.
     fn check_new_hosts(
         &mut self,
         fleet: &Fleet,
@@ -127,10 +128,11 @@ impl Gates {
         if starts_host(plan) {
             self.hit("new host at a gate");
         }
-        let is_idle = plan.acts.is_empty() && plan.holds.iter().all(|(it, _)| it.why != Why::LeaderLearning);
+        let is_idle = plan.mutations.is_empty()
+            && plan.holds.iter().all(|(it, _)| it.why != HoldReason::LeaderLearning);
         if !is_idle
             || fleet
-                .declaring(name)
+                .hosts_declaring(name)
                 .all(|(_, host_service)| host_service.current.is_some() || host_service.change.is_some())
         {
             return Ok(());
@@ -142,50 +144,51 @@ impl Gates {
     }
 }
 
-/// A push that has to migrate again is more than a rollback.
+/// A push that has to migrate again does not count as a rollback.
 fn is_rollback(record: &Record, service: &Service, rollout: &Rollout) -> bool {
     let migration = rollout.target.as_ref().and_then(|it| service.migrations.get(&it.id));
-    record.goes_back(rollout)
+    record.is_rollback(rollout)
         && (!rollout.has_canary() || migration.is_none_or(|it| it.fleet == MigrationState::Succeeded))
 }
 
 fn steps<'a>(plan: &'a Plan, name: &'a ServiceName) -> impl Iterator<Item = &'a Step> {
-    plan.acts.iter().flat_map(move |act| match act {
-        Act::Plan { service, steps, .. } if service == name => steps.as_slice(),
+    plan.mutations.iter().flat_map(move |mutation| match mutation {
+        Mutation::Plan { service, steps, .. } if service == name => steps.as_slice(),
         _ => &[],
     })
 }
 
-/// Promise P10 (reasons): the hold names a remedy, and each one ends it.
+/// Promise P10 (reasons): the hold names a remedy, and each remedy ends the hold.
 fn check_remedies(fleet: &Fleet, planning: &Planning<'_>, hold: &Hold, wait: &GateWait) -> Verdict {
     let advice = hold.ends_when();
     require(advice.remedies().next().is_some(), "P10", || format!("no remedy is named for: {wait}"))?;
     for remedy in advice.remedies() {
         let mut copy = fleet.clone();
-        for act in carry_out(remedy) {
+        for mutation in remedy_mutations(remedy) {
             let sequence = copy.revision.0 + 1;
             let _ = copy.apply(
                 Revision(sequence),
-                &Command { proposer: "remedy".into(), sequence, at: WallTime(0), act },
+                &Command { proposer: "remedy".into(), sequence, at: WallTime(0), mutation },
             );
         }
         let remains = planning.plan(&copy).holds.iter().any(|(it, _)| {
             (&it.service, it.rollout, it.why.name()) == (&hold.service, hold.rollout, hold.why.name())
-                && matches!(&it.why, Why::Gate { wait: other } if other.gate() == wait.gate())
+                && matches!(&it.why, HoldReason::Gate { wait: other } if other.gate() == wait.gate())
         });
         require(!remains, "P10", || format!("{remedy:?} does not end the hold: {wait}"))?;
     }
     Ok(())
 }
 
-/// An idle leader would have no step for a rollback, a drain or a new host without gates and freeze either.
+/// Checks that gates delay no rollback, drain or new host: removing the gates and the freeze must not give an idle
+/// leader a step for one.
 fn check_exempt_work(gates: &mut Gates, fleet: &Fleet, planning: &Planning<'_>, actual: &Plan) -> Verdict {
     let rolls_back = |service: &Service| {
         service.active().is_some_and(|it| it.joint.is_empty() && is_rollback(&gates.record, service, it))
     };
     let may_have_work = fleet.services.iter().any(|(name, service)| {
         rolls_back(service)
-            || fleet.declaring(name).any(|(_, host_service)| {
+            || fleet.hosts_declaring(name).any(|(_, host_service)| {
                 host_service.change.is_none()
                     && (host_service.parked.is_some()
                         || service.stopped.is_some()
@@ -201,20 +204,20 @@ fn check_exempt_work(gates: &mut Gates, fleet: &Fleet, planning: &Planning<'_>, 
         (service.policy.gates, service.policy.alarms) = Default::default();
     }
     let plan = planning.plan(&copy);
-    require(!plan.acts.iter().any(|it| matches!(it, Act::ParkHost { .. })), "P19", || {
+    require(!plan.mutations.iter().any(|it| matches!(it, Mutation::ParkHost { .. })), "P19", || {
         "a gate holds a drain".into()
     })?;
     for (name, service) in &fleet.services {
         for step in steps(&plan, name) {
             let is_exempt = match step {
                 Step::Park { .. } => true,
-                // Without gates, another service's rollout can block the host's system, which the host then does not
-                // wait for.
+                // The host may be waiting for its system release. Without gates, another service's rollout can block
+                // that release, and the host then starts without it. This is not a delay caused by a gate.
                 Step::Converge { host } => {
-                    let why = Why::System { wait: SystemWait::SystemFirst(host.clone()) };
+                    let why = HoldReason::System { wait: SystemWait::SystemFirst(host.clone()) };
                     let is_waiting =
                         actual.holds.iter().any(|(hold, _)| hold.service == *name && hold.why == why);
-                    !gates.coverage.excuses(Exception::SystemFirst, is_waiting)
+                    !gates.coverage.exempts(Exception::SystemFirst, is_waiting)
                 }
                 Step::StartWave { .. } | Step::Grant { .. } | Step::Complete { .. } => rolls_back(service),
                 _ => false,

@@ -1,25 +1,25 @@
-//! Promise P19 (gates): going forward is never a rollback. The rollback history is built from the log's events.
+//! Promise P19 (gates): a rollback never deploys a newer release. The release history is built from the log's events.
 
 use std::collections::BTreeSet;
 
 use model::{
     Release, ReleaseId, ServiceName,
-    fleet::{Act, EventKind, Outcome, Reply, Request, Revert, Rollout, RolloutKind},
+    fleet::{EventKind, Mutation, Outcome, Reply, Request, Revert, Rollout, RolloutKind},
 };
 
-use super::{Applied, Gates, Record, Verdict, new_events, require};
+use super::{AppliedEntry, Gates, Record, Verdict, new_events, require};
 
 #[derive(Default)]
-pub(super) struct Lineage {
+pub(super) struct ReleaseHistory {
     /// Ordered by their last completion.
     completed: Vec<ReleaseId>,
-    /// The releases that the service has gone back from, and that have not completed since.
+    /// The releases that were rolled back, and have not completed since.
     rolled_back: BTreeSet<ReleaseId>,
-    /// Those of them that a requested rollback has left.
+    /// The subset of `rolled_back` whose rollback was requested.
     rejected: BTreeSet<ReleaseId>,
 }
 
-impl Lineage {
+impl ReleaseHistory {
     fn complete(&mut self, target: &ReleaseId, is_rollback: bool) {
         let was_rolled_back = self.rolled_back.remove(target);
         let is_forward = self.rejected.remove(target) || (was_rolled_back && !is_rollback);
@@ -46,19 +46,19 @@ impl Lineage {
 
 impl Record {
     pub(super) fn was_rolled_back(&self, service: &ServiceName, release: &Release) -> bool {
-        self.lineages.get(service).is_some_and(|lineage| lineage.rolled_back.contains(&release.id))
+        self.histories.get(service).is_some_and(|history| history.rolled_back.contains(&release.id))
     }
 
     /// Whether the release is the current one, or an earlier good one.
     pub(super) fn is_approved(&self, service: &ServiceName, release: &Release) -> bool {
-        self.lineages.get(service).is_some_and(|Lineage { completed, rolled_back, .. }| {
+        self.histories.get(service).is_some_and(|ReleaseHistory { completed, rolled_back, .. }| {
             completed.last() == Some(&release.id)
                 || (completed.contains(&release.id) && !rolled_back.contains(&release.id))
         })
     }
 
     /// Whether the rollout is a rollback, or a push of an earlier good release.
-    pub(super) fn goes_back(&self, rollout: &Rollout) -> bool {
+    pub(super) fn is_rollback(&self, rollout: &Rollout) -> bool {
         let is_good = |target| {
             self.is_approved(&rollout.service, target) && !self.was_rolled_back(&rollout.service, target)
         };
@@ -71,16 +71,17 @@ impl Record {
 }
 
 impl Gates {
-    /// A rollback that names only the bad release rejects it, even if it joins an open rollout.
-    fn follow_joined_rollback(&mut self, applied: &Applied<'_>) {
+    /// A rollback with `from` but no `to` marks the `from` release as rejected, even if the request only joins a
+    /// rollout that is in progress.
+    fn record_joined_rollback(&mut self, applied: &AppliedEntry<'_>) {
         let (
-            Act::Ask {
+            Mutation::Request {
                 service,
                 request: Request::Revert(Revert { also, from: Some(from), to: None, .. }),
                 ..
             },
             Reply::Joined(id),
-        ) = (applied.act, applied.reply)
+        ) = (applied.mutation, applied.reply)
         else {
             return;
         };
@@ -88,29 +89,31 @@ impl Gates {
         let names = also.iter().chain([service]);
         for name in names.filter(|name| services[*name].changed == applied.after.revision) {
             if services[name].rollouts.get(id).is_some_and(|rollout| rollout.outcome().is_none()) {
-                let lineage = self.record.lineages.entry(name.clone()).or_default();
-                lineage.rolled_back.insert(from.clone());
-                lineage.rejected.insert(from.clone());
+                let history = self.record.histories.entry(name.clone()).or_default();
+                history.rolled_back.insert(from.clone());
+                history.rejected.insert(from.clone());
             }
         }
     }
 
-    pub(super) fn follow_lineage(&mut self, applied: &Applied<'_>) -> Verdict {
-        self.follow_joined_rollback(applied);
+    pub(super) fn check_release_history(&mut self, applied: &AppliedEntry<'_>) -> Verdict {
+        self.record_joined_rollback(applied);
         for event in new_events(applied.after) {
             let Some((name, id)) = event.service.as_ref().zip(event.rollout) else { continue };
             let rollouts = &applied.after.services[name].rollouts;
             let Some(rollout) = rollouts.get(&id) else { continue };
             let Some(Release { id: target, .. }) = &rollout.target else { continue };
-            let lineage = self.record.lineages.entry(name.clone()).or_default();
+            let history = self.record.histories.entry(name.clone()).or_default();
             match (&event.kind, rollout.kind) {
                 (EventKind::RolloutBegan { .. }, RolloutKind::Rollback) => {
-                    let is_behind = lineage.completed.contains(target) && !lineage.rejected.contains(target);
-                    // Returning to the current release takes no host forward, unless one runs an earlier good release.
+                    let is_earlier_target =
+                        history.completed.contains(target) && !history.rejected.contains(target);
+                    // A rollback to the current release is valid, unless it would move a host forward from an earlier
+                    // good release.
                     let is_earlier =
-                        |id: &ReleaseId| lineage.completed.contains(id) && !lineage.rejected.contains(id);
-                    let has_stayed = lineage.completed.last() == Some(target)
-                        && !applied.before.declaring(name).any(|(_, host_service)| {
+                        |id: &ReleaseId| history.completed.contains(id) && !history.rejected.contains(id);
+                    let is_current = history.completed.last() == Some(target)
+                        && !applied.before.hosts_declaring(name).any(|(_, host_service)| {
                             host_service.excluded.is_none()
                                 && host_service.parked.is_none()
                                 && host_service
@@ -118,12 +121,12 @@ impl Gates {
                                     .as_ref()
                                     .is_some_and(|current| is_earlier(&current.id))
                         });
-                    require(is_behind || has_stayed, "P19", || {
+                    require(is_earlier_target || is_current, "P19", || {
                         format!("the rollback {id} of {name} goes forward to {target}")
                     })?;
-                    let current = lineage.completed.last().filter(|current| *current != target);
-                    lineage.rolled_back.extend(current.cloned());
-                    lineage.rejected.extend(current.cloned());
+                    let current = history.completed.last().filter(|current| *current != target);
+                    history.rolled_back.extend(current.cloned());
+                    history.rejected.extend(current.cloned());
                     if name.is_system() {
                         self.hit_rare("system rollback");
                     } else if !rollout.joint.is_empty() {
@@ -131,17 +134,17 @@ impl Gates {
                     }
                 }
                 (EventKind::RolloutBegan { .. }, RolloutKind::RollbackOf { rollout: push, .. }) => {
-                    lineage.undo(&rollouts[&push], rollout);
+                    history.undo(&rollouts[&push], rollout);
                 }
                 (EventKind::RolloutEnded { outcome: Outcome::Superseded { by } }, _)
                     if rollouts.get(by).is_some_and(|it| !it.has_canary()) =>
                 {
-                    lineage.undo(rollout, &rollouts[by]);
+                    history.undo(rollout, &rollouts[by]);
                 }
                 (
                     EventKind::RolloutEnded { outcome: Outcome::Completed },
                     RolloutKind::Push | RolloutKind::Rollback,
-                ) => lineage.complete(target, rollout.kind == RolloutKind::Rollback),
+                ) => history.complete(target, rollout.kind == RolloutKind::Rollback),
                 _ => (),
             }
         }

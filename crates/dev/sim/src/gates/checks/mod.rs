@@ -17,10 +17,10 @@ use model::{
     policy::{FREEZE, Gate, GatePoint},
 };
 
-use super::{Gates, Moment, Planning, sources::window_at};
+use super::{Gates, PlanTime, Planning, sources::window_at};
 use crate::{
     SimTime,
-    invariants::{Applied, Verdict},
+    invariants::{AppliedEntry, Verdict},
 };
 
 /// The history that the checks need.
@@ -28,12 +28,12 @@ use crate::{
 pub(super) struct Record {
     is_frozen: bool,
     banned: BTreeSet<String>,
-    lineages: BTreeMap<ServiceName, lineage::Lineage>,
+    histories: BTreeMap<ServiceName, lineage::ReleaseHistory>,
     rollouts: BTreeMap<(ServiceName, RolloutId), RolloutRecord>,
     /// The proposer and sequence of each request, to ignore duplicates.
     requests: BTreeSet<(String, u64)>,
     /// The holds whose remedies have been tried, with their rollout's number of waves.
-    tried: BTreeSet<(Hold, u32)>,
+    checked_holds: BTreeSet<(Hold, u32)>,
 }
 
 #[derive(Default)]
@@ -41,23 +41,23 @@ struct RolloutRecord {
     /// By gate: each approver, and whether that is an authenticated person other than the pusher.
     approvers: BTreeMap<String, BTreeMap<Option<String>, bool>>,
     overridden: BTreeSet<String>,
-    /// The people whose pushes have joined it.
+    /// The people whose pushes have joined this rollout.
     pushers: BTreeSet<String>,
     has_started: bool,
-    /// No host has begun in its current wave, to which the wave gates apply.
+    /// The wave gates apply to the rollout's current wave, and no host of that wave has begun yet.
     awaits_wave: bool,
-    /// When its latest wave had soaked.
-    soaked: SimTime,
-    /// The alarms that must stop it when they fire.
-    guards: BTreeSet<String>,
-    /// The rollouts that it has taken over from, directly or not.
+    /// When the rollout's latest wave finished soaking.
+    soaked_at: SimTime,
+    /// The alarms that must stop the rollout when they fire.
+    armed_alarms: BTreeSet<String>,
+    /// The rollouts that this rollout has superseded, directly or indirectly.
     predecessors: Vec<RolloutId>,
     /// The release that a person wants quarantined once this rollback has completed.
-    quarantines: Option<ReleaseId>,
+    pending_quarantine: Option<ReleaseId>,
 }
 
 impl Record {
-    fn of(&self, rollout: &Rollout) -> &RolloutRecord {
+    fn rollout(&self, rollout: &Rollout) -> &RolloutRecord {
         &self.rollouts[&(rollout.service.clone(), rollout.id)]
     }
 
@@ -65,8 +65,8 @@ impl Record {
         self.rollouts.entry((service.clone(), id)).or_default()
     }
 
-    fn freezes(&self, rollout: &Rollout) -> bool {
-        self.is_frozen && !self.of(rollout).overridden.contains(FREEZE)
+    fn is_frozen_for(&self, rollout: &Rollout) -> bool {
+        self.is_frozen && !self.rollout(rollout).overridden.contains(FREEZE)
     }
 }
 
@@ -79,18 +79,18 @@ impl RolloutRecord {
 
 impl Gates {
     /// Checks a log entry that was decided at `moment`, and applied at `at`.
-    pub(crate) fn on_entry(&mut self, applied: &Applied<'_>, moment: Moment, at: SimTime) -> Verdict {
+    pub(crate) fn on_entry(&mut self, applied: &AppliedEntry<'_>, moment: PlanTime, at: SimTime) -> Verdict {
         self.check_request(applied)?;
         self.check_quarantines(applied)?;
-        self.check_passing(applied, moment, at)?;
-        self.follow_lineage(applied)
+        self.check_gates_passed(applied, moment, at)?;
+        self.check_release_history(applied)
     }
 
     /// Checks a plan for the latest state of the fleet.
-    pub(crate) fn planned(&mut self, fleet: &Fleet, planning: &Planning<'_>, plan: &Plan) -> Verdict {
+    pub(crate) fn check_plan(&mut self, fleet: &Fleet, planning: &Planning<'_>, plan: &Plan) -> Verdict {
         waves::check(fleet, planning, plan)?;
         self.check_holds(fleet, planning, plan)?;
-        if !plan.acts.is_empty() {
+        if !plan.mutations.is_empty() {
             return Ok(());
         }
         self.check_unused_grants(fleet, planning.moment)?;
@@ -98,8 +98,8 @@ impl Gates {
     }
 }
 
-fn require(holds: bool, promise: &'static str, text: impl FnOnce() -> String) -> Verdict {
-    if holds { Ok(()) } else { Err((promise, text())) }
+fn require(condition: bool, promise: &'static str, text: impl FnOnce() -> String) -> Verdict {
+    if condition { Ok(()) } else { Err((promise, text())) }
 }
 
 /// The events of the latest entry, in order.
@@ -127,15 +127,15 @@ fn is_down(fleet: &Fleet, rollout: &Rollout) -> bool {
     linked_rollouts(fleet, rollout).any(|it| fleet.services[&it.service].is_down())
 }
 
-fn is_closed(gate: &Gate, moment: Moment) -> bool {
+fn is_closed(gate: &Gate, moment: PlanTime) -> bool {
     gate.window
         .as_ref()
         .is_some_and(|window| !matches!(window_at(window, moment.at), WindowReading::Open { .. }))
 }
 
-/// A start gate on the service's database whose window holds a timed contract. Policies newer than the plan do not
-/// count.
-fn closed_contract_gate<'a>(fleet: &'a Fleet, name: &ServiceName, moment: Moment) -> Option<&'a Gate> {
+/// Finds a start gate whose closed window blocks the service's scheduled `bin/contract`, among all services that share
+/// its database. Services that have changed since the plan are ignored.
+fn closed_contract_gate<'a>(fleet: &'a Fleet, name: &ServiceName, moment: PlanTime) -> Option<&'a Gate> {
     let service = &fleet.services[name];
     service.contract.as_ref().filter(|contract| !contract.requested)?;
     let sharing = service.database.partners.iter().map(|partner| &fleet.services[partner]).chain([service]);

@@ -1,8 +1,8 @@
-//! A wave keeps to its percentage, and under `order = "zone"` to the first zone that is left.
+//! Checks that a wave stays within its percentage and, with `order = "zone"`, within the first unfinished zone.
 
 use model::{
     HostId,
-    fleet::{Act, Availability, Fleet, PartState, Step},
+    fleet::{Availability, Fleet, Mutation, PartState, Step},
     planner::Plan,
     policy::HostOrder,
 };
@@ -10,8 +10,8 @@ use model::{
 use super::{Planning, Verdict, require};
 
 pub(super) fn check(fleet: &Fleet, planning: &Planning<'_>, plan: &Plan) -> Verdict {
-    for act in &plan.acts {
-        let Act::Plan { service: name, steps, .. } = act else { continue };
+    for mutation in &plan.mutations {
+        let Mutation::Plan { service: name, steps, .. } = mutation else { continue };
         for step in steps {
             let Step::StartWave { rollout: id, hosts } = step else { continue };
             let policy = &fleet.services[name].policy;
@@ -26,7 +26,7 @@ pub(super) fn check(fleet: &Fleet, planning: &Planning<'_>, plan: &Plan) -> Verd
                     format!("{hosts:?} are more than {percent}% of {id}")
                 })?;
             }
-            let serves = |host: &&HostId| {
+            let is_serving = |host: &&HostId| {
                 fleet.hosts[*host].services[name].availability == Availability::In
                     && !planning.sightings.is_silent(host, planning.clock.read(planning.moment.at))
             };
@@ -34,7 +34,7 @@ pub(super) fn check(fleet: &Fleet, planning: &Planning<'_>, plan: &Plan) -> Verd
             let pending =
                 rollout.parts.iter().filter(|(_, it)| it.state == PartState::Pending).map(|(host, _)| host);
             let is_in_order =
-                hosts.iter().filter(serves).map(zone).max() <= pending.filter(serves).map(zone).min();
+                hosts.iter().filter(is_serving).map(zone).max() <= pending.filter(is_serving).map(zone).min();
             require(is_in_order || policy.order != HostOrder::Zone, "waves", || {
                 format!("{hosts:?} of {id} go before an earlier zone is finished")
             })?;

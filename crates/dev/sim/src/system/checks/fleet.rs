@@ -3,10 +3,10 @@
 use model::{
     RolloutId,
     fleet::{
-        Act, Availability, EventKind, Host, Outcome, PartState, PhaseKind, Purpose, Report, RolloutKind,
+        Availability, EventKind, Host, Mutation, Outcome, PartState, PhaseKind, Purpose, Report, RolloutKind,
         SUPPORTED_LEVEL,
     },
-    planner::Why,
+    planner::HoldReason,
     system::{Reboot, SystemReport},
 };
 
@@ -26,8 +26,8 @@ impl World {
     }
 
     /// Checks promise P1 (capacity) for every service when a host asks to begin.
-    pub(in crate::system) fn check_proposal(&mut self, act: &Act) {
-        let Act::Report { host, report: Report::System(report), .. } = act else { return };
+    pub(in crate::system) fn check_proposal(&mut self, mutation: &Mutation) {
+        let Mutation::Report { host, report: Report::System(report), .. } = mutation else { return };
         let (SystemReport::Begin { fence, .. }, Some(record)) = (&**report, self.fleet.hosts.get(host))
         else {
             return;
@@ -35,14 +35,16 @@ impl World {
         if !record.system_change().is_some_and(|it| it.fence == *fence && it.phase == PhaseKind::Granted) {
             return;
         }
-        let spent = record.services.iter().find(|(name, host_service)| {
-            let out =
-                self.fleet.declaring(name).filter(|(other, it)| *other != host && it.counted && it.is_out());
+        let exhausted = record.services.iter().find(|(name, host_service)| {
+            let out = self
+                .fleet
+                .hosts_declaring(name)
+                .filter(|(other, it)| *other != host && it.counted && it.is_out());
             let limit = self.fleet.max_unavailable(name) as usize;
             host_service.counted && host_service.availability == Availability::In && limit <= out.count()
         });
         self.report_violation(
-            spent.map(|(name, _)| ("P1", format!("{host} begins, and the budget of {name} is spent"))),
+            exhausted.map(|(name, _)| ("P1", format!("{host} begins, and the budget of {name} is spent"))),
         );
     }
 
@@ -68,10 +70,12 @@ impl World {
                     self.require(!is_quarantined, "P6", || "a quarantined system is granted".into());
                     event.host.iter().for_each(|host| self.check_voters(host_number(host)));
                 }
-                (EventKind::Resumed { .. }, _) => self.history.losses.clear(),
-                (EventKind::RolloutBegan { .. }, Some(id)) => drop(self.history.began.insert(id, self.at)),
+                (EventKind::Resumed { .. }, _) => self.history.lost_hosts.clear(),
+                (EventKind::RolloutBegan { .. }, Some(id)) => {
+                    self.history.started_at.insert(id, self.at);
+                }
                 (EventKind::RolloutEnded { outcome }, Some(id)) => {
-                    self.hit(outcome.word());
+                    self.hit(outcome.label());
                     if *outcome == Outcome::Completed {
                         self.check_completed(id);
                     }
@@ -85,8 +89,10 @@ impl World {
         let system = record.system_change();
         record.services.iter().filter(|(name, _)| !name.is_system()).find_map(|(name, host_service)| {
             let is_consistent = match (system, &host_service.change) {
-                (Some(system), Some(own)) if own.purpose == Purpose::System => own.fence == system.fence,
-                (Some(_), own) => own.as_ref().is_some_and(|own| own.phase == PhaseKind::Parked),
+                (Some(system), Some(change)) if change.purpose == Purpose::System => {
+                    change.fence == system.fence
+                }
+                (Some(_), change) => change.as_ref().is_some_and(|change| change.phase == PhaseKind::Parked),
                 (None, _) => !host_service.is_held_by_system(),
             };
             if !is_consistent {
@@ -101,17 +107,19 @@ impl World {
     fn check_voters(&mut self, granted: HostIndex) {
         let names = &self.cluster.names;
         let voters = &self.cluster.voters;
-        let changes = |host: HostIndex| {
+        let is_changing = |host: HostIndex| {
             self.fleet.hosts.get(&names[host]).is_some_and(|it| it.system_change().is_some())
         };
         let is_silent = |host: HostIndex| {
             let now = model::Timestamp(self.at);
             self.cluster.leader.as_ref().is_some_and(|(_, sightings)| sightings.is_silent(&names[host], now))
         };
-        let left = voters.iter().filter(|voter| !changes(**voter) && !is_silent(**voter)).count();
-        let is_safe =
-            voters.len() < 3 || !voters.contains(&granted) || !changes(granted) || voters.len() < 2 * left;
-        self.require(is_safe, "P17", || format!("the change of h{granted} leaves {left} of the voters"));
+        let remaining = voters.iter().filter(|voter| !is_changing(**voter) && !is_silent(**voter)).count();
+        let is_safe = voters.len() < 3
+            || !voters.contains(&granted)
+            || !is_changing(granted)
+            || voters.len() < 2 * remaining;
+        self.require(is_safe, "P17", || format!("the change of h{granted} leaves {remaining} of the voters"));
     }
 
     fn check_level(&mut self) {
@@ -135,36 +143,38 @@ impl World {
             RolloutKind::RollbackOf { rollout, .. } => rollouts[&rollout].target.as_ref(),
             _ => None,
         };
-        let wrong = self.fleet.present().find(|(name, _)| {
+        let offender = self.fleet.present().find(|(name, _)| {
             let host = host_number(name);
             let part = rollout.parts.get(*name).map(|part| part.state);
             let node = &self.nodes[host];
-            let wanted = rollout.target.as_ref().and_then(|target| self.scenario.system_of(target, host));
-            match (part, wanted) {
+            let expected = rollout.target.as_ref().and_then(|target| self.scenario.system_of(target, host));
+            match (part, expected) {
                 (Some(PartState::Changed), _) if rollout.reboot == Some(Reboot::Always) => {
-                    node.booted_at < self.history.began[&id]
+                    node.booted_at < self.history.started_at[&id]
                 }
                 _ if node.has_drifted => false,
-                (Some(PartState::Changed), Some(wanted)) => (node.running, node.default) != (wanted, wanted),
+                (Some(PartState::Changed), Some(expected)) => {
+                    (node.running, node.boot_default) != (expected, expected)
+                }
                 _ => failed.is_some_and(|failed| {
                     Some(failed) != rollout.target.as_ref()
                         && self.scenario.system_of(failed, 0) == Some(node.running)
                 }),
             }
         });
-        let violation = wrong.map(|(host, _)| ("P12", format!("{id} has completed without {host}")));
+        let violation = offender.map(|(host, _)| ("P12", format!("{id} has completed without {host}")));
         if rollout.reboot.is_some() {
             self.hit("rolling reboot");
         }
         self.report_violation(violation);
     }
 
-    /// Promise P18 (canaries): a system that has worked nowhere kills at most its canaries.
-    pub(in crate::system) fn check_loss(&mut self, host: HostIndex) {
+    /// Promise P18 (canaries): a system release that has not worked on any host may hang only its canary hosts.
+    pub(in crate::system) fn check_host_loss(&mut self, host: HostIndex) {
         let system = self.nodes[host].running;
         let change = self.fleet.hosts[&self.cluster.names[host]].system_change();
         let Some((id, fence)) = change.and_then(|it| Some((it.purpose.rollout()?, it.fence))) else { return };
-        let losses = &mut self.history.losses;
+        let losses = &mut self.history.lost_hosts;
         losses.retain(|(.., other)| *other != fence);
         losses.push((id, system, fence));
         let lost = losses.iter().filter(|loss| (loss.0, loss.1) == (id, system)).count();
@@ -180,7 +190,7 @@ impl World {
     /// Promise P10 (reasons): a rollout that does not move has a hold.
     pub(in crate::system) fn check_holds(&mut self) {
         let holds = &self.cluster.holds;
-        for hold in holds.iter().filter(|hold| matches!(hold.why, Why::System { .. })) {
+        for hold in holds.iter().filter(|hold| matches!(hold.why, HoldReason::System { .. })) {
             self.coverage.hit(crate::coverage::Group::System, hold.why.name());
         }
         let unexplained = self.fleet.services.iter().find(|(name, service)| {
@@ -197,12 +207,12 @@ impl World {
     /// operator's action explains the difference.
     pub(in crate::system) fn check_converged(&mut self) {
         let system = &self.fleet.services[&self.system];
-        let wrong = self.fleet.declaring(&self.system).find(|(name, host_service)| {
+        let offender = self.fleet.hosts_declaring(&self.system).find(|(name, host_service)| {
             let host = host_number(name);
             let node = &self.nodes[host_number(name)];
             let recorded =
                 host_service.current.as_ref().and_then(|release| self.scenario.system_of(release, host));
-            let matches_record = recorded.is_none_or(|it| (it, it) == (node.running, node.default));
+            let matches_record = recorded.is_none_or(|it| (it, it) == (node.running, node.boot_default));
             let is_current =
                 system.last_completed().is_none_or(|it| host_service.current.as_ref() == Some(it));
             let is_held = self.cluster.holds.iter().any(|hold| hold.service == self.system);
@@ -210,7 +220,7 @@ impl World {
                 && (is_current || system.mixed || is_held))
         });
         self.report_violation(
-            wrong.map(|(host, _)| ("settles", format!("{host} does not have the fleet's system"))),
+            offender.map(|(host, _)| ("settles", format!("{host} does not have the fleet's system"))),
         );
     }
 }

@@ -1,4 +1,4 @@
-//! The promises, checked against what the simulated machines really do.
+//! Checks the promises against the real state of the simulated machines.
 
 mod fleet;
 mod trial;
@@ -10,7 +10,7 @@ use model::{
     system::trial::{Outcome, Stage},
 };
 
-use super::scenario::{FLAWS, SystemNo};
+use super::scenario::{FLAWS, SystemIndex};
 use crate::{
     SimTime,
     coverage::{Group, Names, labels},
@@ -20,9 +20,9 @@ use crate::{
 #[derive(Default)]
 pub(super) struct History {
     pub(super) migrations: BTreeMap<ReleaseId, Fence>,
-    began: BTreeMap<RolloutId, SimTime>,
-    /// The grants under which each system has killed a host, since the last `resume`.
-    losses: Vec<(RolloutId, SystemNo, Fence)>,
+    started_at: BTreeMap<RolloutId, SimTime>,
+    /// The rollout, system and grant of each change that has hung a host, since the last `resume`.
+    lost_hosts: Vec<(RolloutId, SystemIndex, Fence)>,
     /// A trial has left a flawed system on a host, so services can fail outside of trials.
     pub(super) has_flawed_host: bool,
 }
@@ -31,15 +31,15 @@ pub(super) struct History {
 #[derive(Default)]
 pub(super) struct TrialHistory {
     /// The system on which a witness last reached the host.
-    pub(super) witnessed: Option<SystemNo>,
+    pub(super) witnessed: Option<SystemIndex>,
     /// An infrastructure failure looked like a failure of the release.
     pub(super) is_ambiguous: bool,
-    /// Another switch held the lock on the way back.
+    /// Another system switch held the host's activation lock during the revert.
     pub(super) undo_was_blocked: bool,
-    began: SimTime,
-    /// The running system and the boot default at that time.
-    before: (SystemNo, SystemNo),
-    reboots_back: u32,
+    started_at: SimTime,
+    /// The running system and the boot default when the trial started.
+    before: (SystemIndex, SystemIndex),
+    revert_reboots: u32,
 }
 
 labels! {

@@ -1,4 +1,4 @@
-//! Checks the promises for one host's trial.
+//! Checks the promises for a trial, in which one host tries a new system and then keeps or reverts it.
 
 use model::{
     fleet::{Cause, PhaseKind},
@@ -17,7 +17,7 @@ use crate::{
     system::{
         World,
         node::Power,
-        scenario::{Flaw, SOAK, flaw_label, number},
+        scenario::{Flaw, SOAK_MS, flaw_label, system_index},
     },
 };
 
@@ -31,21 +31,25 @@ impl World {
     }
 
     fn new_flaw(&self, trial: &Trial) -> Option<Flaw> {
-        (trial.plan.method != Method::Reboot).then(|| self.scenario.systems[number(&trial.plan.new)].flaw)?
+        (trial.plan.method != Method::Reboot)
+            .then(|| self.scenario.systems[system_index(&trial.plan.new)].flaw)?
     }
 
     pub(in crate::system) fn check_new_trial(&mut self, host: HostIndex, trial: &Trial) {
         self.new_flaw(trial).iter().for_each(|flaw| self.hit(flaw_label(flaw)));
         let node = &mut self.nodes[host];
-        node.history =
-            TrialHistory { began: self.at, before: (node.running, node.default), ..TrialHistory::default() };
+        node.history = TrialHistory {
+            started_at: self.at,
+            before: (node.running, node.boot_default),
+            ..TrialHistory::default()
+        };
     }
 
     pub(in crate::system) fn check_trial_ends(&mut self, host: HostIndex) {
         let node = &self.nodes[host];
         let is_open =
             node.power == Power::Up && node.open_trial().is_some_and(|it| it.stage != Stage::Created);
-        let is_overdue = is_open && node.history.began.max(node.booted_at) + TRIAL_LIMIT < self.at;
+        let is_overdue = is_open && node.history.started_at.max(node.booted_at) + TRIAL_LIMIT < self.at;
         self.require(!is_overdue, "P16", || format!("the trial of h{host} does not end"));
     }
 
@@ -54,19 +58,19 @@ impl World {
         let has_slot = change.is_some_and(|it| it.fence == trial.fence && it.phase != PhaseKind::Granted);
         self.require(has_slot, "P1", || format!("h{host} performs {action:?} without its slots"));
         let node = &mut self.nodes[host];
-        let is_back = trial.fault.is_some();
+        let is_reverting = trial.fault.is_some();
         let reboots = matches!(action, Action::Reboot { .. });
-        node.history.reboots_back += u32::from(reboots && is_back);
-        let reboots_back = node.history.reboots_back;
+        node.history.revert_reboots += u32::from(reboots && is_reverting);
+        let revert_reboots = node.history.revert_reboots;
         let needs_drain = reboots || trial.plan.drains && matches!(action, Action::Activate(_));
         let is_drained = node.services.iter().all(|it| it.process.is_none() && it.requests_until <= self.at);
         // Reverting must work without an agent.
-        let is_excused = is_back && (node.history.is_ambiguous || node.agent.is_none());
-        self.require(!needs_drain || is_drained || is_excused, "P4", || {
+        let is_exempt = is_reverting && (node.history.is_ambiguous || node.agent.is_none());
+        self.require(!needs_drain || is_drained || is_exempt, "P4", || {
             format!("h{host} performs {action:?} undrained")
         });
-        self.require(reboots_back <= 1, "P16", || format!("h{host} reboots twice on its way back"));
-        if matches!(action, Action::SetDefault(system) if number(system) != self.nodes[host].history.before.0)
+        self.require(revert_reboots <= 1, "P16", || format!("h{host} reboots twice during its revert"));
+        if matches!(action, Action::SetDefault(system) if system_index(system) != self.nodes[host].history.before.0)
         {
             self.check_soaked(host, trial);
         }
@@ -74,11 +78,12 @@ impl World {
 
     fn check_soaked(&mut self, host: HostIndex, trial: &Trial) {
         let node = &self.nodes[host];
-        let is_witnessed = node.history.witnessed == Some(number(&trial.plan.new))
+        let is_witnessed = node.history.witnessed == Some(system_index(&trial.plan.new))
             && self.flaw(host) != Some(Flaw::LockedOutLate);
         let has_soaked = self.scenario.services.iter().enumerate().all(|(service, name)| {
-            let is_old = node.services[service].process.as_ref().is_some_and(|(.., at)| at + SOAK <= self.at);
-            is_old && self.serves(host, service)
+            let has_run_for_soak =
+                node.services[service].process.as_ref().is_some_and(|(.., at)| at + SOAK_MS <= self.at);
+            has_run_for_soak && self.serves(host, service)
                 || node.ledger.change.iter().any(|it| !it.required.contains(name))
         });
         self.require(is_witnessed, "P15", || format!("h{host} keeps a system that no witness has reached"));
@@ -92,28 +97,29 @@ impl World {
         self.hit(outcome_label(&outcome));
         self.history.has_flawed_host |= self.flaw(host).is_some();
         let node = &mut self.nodes[host];
-        let state = (node.running, node.default);
+        let state = (node.running, node.boot_default);
         match (outcome, &trial.plan.old) {
             _ if trial.plan.method == Method::Reboot => (),
             (Outcome::Kept, _) => {
                 node.has_drifted = false;
                 node.previous = Some(node.history.before.0);
-                let new = number(&trial.plan.new);
+                let new = system_index(&trial.plan.new);
                 self.require(state == (new, new), "P12", || {
                     format!("h{host} has kept {new}, and has {state:?}")
                 });
                 self.check_soaked(host, trial);
             }
             (Outcome::Untouched, _) => {
-                let is_same = node.default == node.history.before.1 && node.once.is_none();
-                let is_same = is_same && [node.history.before.0, node.default].contains(&node.running);
+                let is_same = node.boot_default == node.history.before.1 && node.next_boot.is_none();
+                let is_same = is_same && [node.history.before.0, node.boot_default].contains(&node.running);
                 self.require(is_same, "P16", || format!("h{host} claims to be untouched, and has {state:?}"));
             }
             (_, Some(old)) if !node.history.undo_was_blocked || trial.damage.is_none() => {
                 let was_intact = node.history.before.0 == node.history.before.1;
-                let is_back =
-                    state == (number(old), number(old)) && node.once.is_none() && !node.has_leftover;
-                self.require(is_back || !was_intact, "P16", || {
+                let is_reverted = state == (system_index(old), system_index(old))
+                    && node.next_boot.is_none()
+                    && !node.has_leftover;
+                self.require(is_reverted || !was_intact, "P16", || {
                     format!("h{host} is not back on {old}: it has {state:?}")
                 });
             }
@@ -121,7 +127,8 @@ impl World {
         }
     }
 
-    /// Promise P6 (quarantine): a release is blamed only for its own flaws, and always if there are no other faults.
+    /// Promise P6 (quarantine): a failure is attributed to the release only if the release is flawed. In a run without
+    /// other faults, a flawed release must be named as the cause.
     pub(in crate::system) fn check_ledger(&mut self, host: HostIndex, ledger: &Ledger) {
         let node = &self.nodes[host];
         let Some((fence, End::Failed(failure))) = &ledger.ended else { return };

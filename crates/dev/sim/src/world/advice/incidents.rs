@@ -14,7 +14,7 @@ use crate::{
     world::{Instance, World},
 };
 
-/// More names than a run can use within the limits of promise P22 (no dead end).
+/// Release names. A run reaches the command limit of promise P22 (no dead end) before it uses them all.
 static RELEASES: LazyLock<Vec<String>> =
     LazyLock::new(|| (0..1000).map(|number| format!("v{number}")).collect());
 
@@ -22,7 +22,7 @@ impl World {
     pub(in crate::world) fn incident(&mut self, incident: Incident) {
         match incident {
             Incident::WrongVariable { service, length } => {
-                self.on_call.wrong_until.insert(service, self.at + length.ms());
+                self.on_call.wrong_variable_until.insert(service, self.at + length.ms());
             }
             Incident::Wait(_) => (),
             _ if self.working_leader().is_none() || self.fleet.level < SUPPORTED_LEVEL => (),
@@ -38,7 +38,8 @@ impl World {
                 return;
             }
         }
-        let services: Vec<_> = only.map_or_else(|| self.scenario.sharing(0).collect(), |only| vec![only]);
+        let services: Vec<_> =
+            only.map_or_else(|| self.scenario.sharing_database(0).collect(), |only| vec![only]);
         // CI does not know about rollbacks and restores.
         let completed = self.service_record(services[0]).into_iter().flat_map(|it| &it.completed);
         let base = completed.map(Release::generation).max().unwrap_or_default();
@@ -51,13 +52,13 @@ impl World {
     }
 
     fn roll_back(&mut self, service: ServiceIndex, is_far: bool) {
-        let Some(known) = self.service_record(service).filter(|_| self.on_call.steps.is_empty()) else {
+        let Some(record) = self.service_record(service).filter(|_| self.on_call.steps.is_empty()) else {
             return;
         };
-        let partners = known.database.partners.clone();
-        let current = known.last_completed().map_or(0, Release::generation);
+        let partners = record.database.partners.clone();
+        let current = record.last_completed().map_or(0, Release::generation);
         let to =
-            known.completed.iter().rfind(|it| is_far && it.generation() < current).map(|it| it.id.clone());
+            record.completed.iter().rfind(|it| is_far && it.generation() < current).map(|it| it.id.clone());
         if let Err(Refusal::BelowFloor { restore, generation, .. }) =
             self.request(service, Request::Revert(Revert { to, ..Revert::default() }))
         {
@@ -72,7 +73,8 @@ impl World {
         let mut build = Build::draw(&mut self.rng, &self.scenario);
         build.flaw.take_if(|_| self.settling);
         let data = &self.storage.data;
-        build.migrates |= !data.half_done.is_empty() || !data.migrated.values().any(|of| *of == generation);
+        build.migrates |=
+            !data.half_done.is_empty() || !data.migrated.values().any(|migrated| *migrated == generation);
         let release = self.build(generation, build);
         self.push_with_hints(services, &release, false)
     }
@@ -95,11 +97,13 @@ impl World {
             };
             match self.request(services[0], push) {
                 Err(Refusal::NotTolerated { service, .. })
-                    if !downtime || !services.contains(&self.service_no(&service)) =>
+                    if !downtime || !services.contains(&self.expect_service_index(&service)) =>
                 {
                     self.hit("hint: downtime");
                     downtime = true;
-                    services.extend(Some(self.service_no(&service)).filter(|old| !services.contains(old)));
+                    services.extend(
+                        Some(self.expect_service_index(&service)).filter(|old| !services.contains(old)),
+                    );
                 }
                 Err(Refusal::Rejected(Rejection::Blocked(Obstacle::ContractDue {
                     service,
@@ -107,7 +111,7 @@ impl World {
                     ..
                 }))) => {
                     self.hit("hint: contract due");
-                    return self.push_fix(vec![self.service_no(&service)], generation);
+                    return self.push_fix(vec![self.expect_service_index(&service)], generation);
                 }
                 Err(Refusal::Rejected(Rejection::ContractSkipped { generation })) => {
                     self.hit("hint: contract due");
@@ -144,7 +148,9 @@ impl World {
                 migration: build.migrates.then_some(Migration { takes: Millis(500), code, only: None }),
                 healthy_after: Millis(100),
                 defect: match build.flaw {
-                    Some(Flaw::Code(defect, of, host)) if of == index => Some((defect, host)),
+                    Some(Flaw::Code(defect, faulty_service, host)) if faulty_service == index => {
+                        Some((defect, host))
+                    }
                     _ => None,
                 },
                 ignores_sigterm: false,
@@ -160,20 +166,21 @@ impl World {
         if self.scenario.has_advice {
             let release = self.release_spec(instance.service, release).release();
             self.check_invariants(|_, world| p21_safe_advice::on_program_start(world, &release, task));
-            self.storage.start(&release, task);
+            self.storage.record_start(&release, task);
         }
     }
 
-    /// Draws whether a migration fails for a reason outside its release. The first one is spared.
+    /// Randomly decides whether a migration fails for a reason outside its release. The first migration never does.
     pub(in crate::world) fn draw_database_outage(&mut self, release: &ReleaseId) -> bool {
         let fails = self.storage.data.generation() > 0 && !self.settling && self.rng.one_in(8);
         if fails {
-            self.killed.extend(self.scenario.sharing(0).map(|service| (service, release.clone())));
+            self.killed.extend(self.scenario.sharing_database(0).map(|service| (service, release.clone())));
         }
         fails
     }
 
-    /// A grant keeps the variables that it has read, so a correction takes effect only with a new grant.
+    /// Whether a process starts with a wrong environment variable. The variables are read once per grant, so a
+    /// correction takes effect only with a new grant.
     pub(in crate::world) fn has_wrong_variable(
         &mut self,
         instance: Instance,
@@ -181,12 +188,12 @@ impl World {
         fence: Fence,
     ) -> bool {
         let is_wrong_now =
-            self.on_call.wrong_until.get(&instance.service).is_some_and(|until| self.at < *until);
+            self.on_call.wrong_variable_until.get(&instance.service).is_some_and(|until| self.at < *until);
         let is_changing = self.ledger(instance).change.as_ref().is_some_and(|change| change.fence == fence);
         let is_wrong = is_changing
             && *self
                 .on_call
-                .has_read_wrong
+                .has_wrong_variable
                 .entry((instance.host, instance.service, fence))
                 .or_insert(is_wrong_now);
         if is_wrong {

@@ -1,6 +1,7 @@
 //! The operator of `--advice`, who does only what `status` and refusals suggest.
 //!
-//! The operator chooses at random among the remedies, and answers their conditions from the real state of the world.
+//! The operator chooses at random among the remedies. Where a remedy has a condition, such as "if the host is gone",
+//! the operator evaluates it against the real state of the world.
 
 mod incidents;
 mod remedies;
@@ -11,8 +12,8 @@ use std::collections::{BTreeMap, VecDeque};
 use model::{
     Fence, HostId, Release, ReleaseId, ServiceName,
     advice::Remedy,
-    fleet::{Act, Obstacle, PhaseKind, Refusal, Reply, Request, RolloutPhase},
-    planner::{self, Hold, Why},
+    fleet::{Mutation, Obstacle, PhaseKind, Refusal, Reply, Request, RolloutPhase},
+    planner::{self, Hold, HoldReason},
 };
 
 pub(crate) use self::storage::{Data, Storage};
@@ -29,12 +30,12 @@ pub(crate) const NAMES: Names =
     &[(Group::Advice, remedies::REMEDIES), (Group::Advice, EVENTS), (Group::Exception, EXCEPTIONS)];
 
 #[derive(Default)]
-pub(crate) struct OnCall {
+pub(crate) struct OnCallOperator {
     /// The remaining steps of the chosen advice.
     steps: VecDeque<Remedy>,
     /// The generation of the fix that the chosen advice asks for.
     generation: u32,
-    /// The release to push and whether with downtime, if the chosen advice asks for an existing one.
+    /// If the chosen advice is to push an existing release: that release, and whether to use `--downtime`.
     release: Option<(Release, bool)>,
     /// The current request comes from CI, which lacks the role `operator`.
     is_ci: bool,
@@ -45,8 +46,8 @@ pub(crate) struct OnCall {
     /// The commands since the faults ended.
     pub(crate) commands: u32,
     /// When each service's wrong variable is corrected.
-    wrong_until: BTreeMap<ServiceIndex, SimTime>,
-    has_read_wrong: BTreeMap<(HostIndex, ServiceIndex, Fence), bool>,
+    wrong_variable_until: BTreeMap<ServiceIndex, SimTime>,
+    has_wrong_variable: BTreeMap<(HostIndex, ServiceIndex, Fence), bool>,
     pub(super) coverage: Coverage,
 }
 
@@ -57,7 +58,7 @@ impl World {
         let pause = self.rng.between(500, 4000) + 500 * u64::from(self.on_call.commands);
         self.schedule(pause, SimEvent::OperatorRound);
         if self.settling && p22_no_dead_end::is_overdue(self) {
-            return self.break_promise(
+            return self.record_violation(
                 "P22",
                 format!("after {} commands, {}", self.on_call.commands, self.describe_unsettled()),
             );
@@ -67,8 +68,8 @@ impl World {
         let holds: Vec<Hold> = plan.holds.into_iter().map(|(hold, _)| hold).collect();
         if self.settling {
             self.readmit_hosts(&holds);
-            self.over = self.on_call.steps.is_empty()
-                && plan.acts.is_empty()
+            self.is_done = self.on_call.steps.is_empty()
+                && plan.mutations.is_empty()
                 && p22_no_dead_end::has_recovered(self, &holds);
         }
         if self.on_call.stopping.is_some_and(|service| !self.has_stopped(service)) {
@@ -80,11 +81,11 @@ impl World {
         }
         self.on_call.stopping = None;
         if self.on_call.steps.is_empty() && self.on_call.watches_until <= self.at {
-            self.choose(&holds);
+            self.choose_advice(&holds);
         }
         while let Some(step) = self.on_call.steps.pop_front() {
             self.take_step(&step);
-            // Only these steps take time.
+            // A stop or a restore takes time, so the remaining steps wait for a later round.
             if self.on_call.stopping.is_some() || self.storage.is_restoring || self.violation.is_some() {
                 break;
             }
@@ -96,16 +97,20 @@ impl World {
         (0..self.hosts.len()).for_each(|host| self.remove_predecessor(host));
         let fleet = self.fleet.clone();
         for (service, name) in self.services.clone().iter().enumerate() {
-            for (host, _) in fleet.declaring(name).filter(|(_, host_service)| host_service.parked.is_some()) {
+            for (host, _) in
+                fleet.hosts_declaring(name).filter(|(_, host_service)| host_service.parked.is_some())
+            {
                 let _ = self.request(service, Request::Admit { host: host.clone() });
             }
-            // An exclusion that lets a rollout proceed lasts until its end.
-            let is_missed = holds
-                .iter()
-                .any(|hold| hold.needs_person && matches!(hold.why, Why::NoHosts | Why::Blocked { .. }));
-            let is_over = is_missed || self.service_record(service).is_some_and(|it| it.active.is_none());
-            for (host, _) in
-                fleet.declaring(name).filter(|(_, host_service)| is_over && host_service.excluded.is_some())
+            // A host stays excluded until the rollout ends, unless the rollout is blocked and may need that host.
+            let is_needed = holds.iter().any(|hold| {
+                hold.needs_person && matches!(hold.why, HoldReason::NoHosts | HoldReason::Blocked { .. })
+            });
+            let should_include =
+                is_needed || self.service_record(service).is_some_and(|it| it.active.is_none());
+            for (host, _) in fleet
+                .hosts_declaring(name)
+                .filter(|(_, host_service)| should_include && host_service.excluded.is_some())
             {
                 let _ = self.request(service, Request::Include { host: host.clone() });
             }
@@ -114,8 +119,8 @@ impl World {
 
     /// Whether `stop --wait` returns.
     fn has_stopped(&self, service: ServiceIndex) -> bool {
-        self.service_record(service).is_some_and(|known| known.migration_lock.is_none())
-            && self.fleet.declaring(&self.services[service]).all(|(_, host_service)| {
+        self.service_record(service).is_some_and(|record| record.migration_lock.is_none())
+            && self.fleet.hosts_declaring(&self.services[service]).all(|(_, host_service)| {
                 host_service
                     .change
                     .as_ref()
@@ -123,7 +128,7 @@ impl World {
             })
     }
 
-    fn choose(&mut self, holds: &[Hold]) {
+    fn choose_advice(&mut self, holds: &[Hold]) {
         let mut choices = Vec::new();
         for hold in holds.iter().filter(|hold| hold.needs_person) {
             choices.extend(self.choices(hold).into_iter().map(|steps| (Some(hold), steps)));
@@ -147,15 +152,15 @@ impl World {
         self.on_call.steps = steps.into();
     }
 
-    /// The alternatives whose conditions are true.
+    /// The hold's alternative sequences of remedies whose conditions are true.
     fn choices(&self, hold: &Hold) -> Vec<Vec<Remedy>> {
         let advice = hold.ends_when();
         let applicable = advice.choices().into_iter().filter(|steps| self.applies(hold, steps[0]));
         let mut choices: Vec<Vec<Remedy>> =
             applicable.map(|steps| steps.into_iter().cloned().collect()).collect();
         // This advice has no command. Its text suggests updating or stopping the service.
-        if let Why::Blocked { obstacle: Obstacle::OldRelease { host, service, .. } } = &hold.why
-            && !self.is_off(host)
+        if let HoldReason::Blocked { obstacle: Obstacle::OldRelease { host, service, .. } } = &hold.why
+            && !self.is_powered_off(host)
         {
             choices.push(vec![Remedy::PushFix(vec![service.clone()])]);
             if *service != hold.service {
@@ -163,16 +168,16 @@ impl World {
             }
         }
         // The text of this advice suggests pushing the same release.
-        if let Why::Blocked { obstacle: Obstacle::NoBackupHost { service } } = &hold.why
+        if let HoldReason::Blocked { obstacle: Obstacle::NoBackupHost { service } } = &hold.why
             && *service != hold.service
         {
             choices.push(vec![Remedy::PushFix(vec![service.clone()])]);
         }
         // This advice lets the operator choose a host that will be down for a long time.
-        if let Why::BudgetSpent { out, .. } = &hold.why {
+        if let HoldReason::BudgetSpent { out, .. } = &hold.why {
             let is_down = |host| {
                 self.host_number(host)
-                    .is_some_and(|host| !self.is_in_service(host, self.service_no(&hold.service)))
+                    .is_some_and(|host| !self.is_in_service(host, self.expect_service_index(&hold.service)))
             };
             choices.extend(
                 out.iter()
@@ -184,22 +189,23 @@ impl World {
     }
 
     fn applies(&self, hold: &Hold, remedy: &Remedy) -> bool {
-        // Half of the operators never override a guarantee for a live host, so the other remedies must suffice.
+        // With odd seeds, the operator never overrides a guarantee for a live host, so the other remedies must suffice.
         let overrides = self.scenario.seed.is_multiple_of(2);
-        let release_spec = |release: &ReleaseId| self.release_spec(self.service_no(&hold.service), release);
+        let release_spec =
+            |release: &ReleaseId| self.release_spec(self.expect_service_index(&hold.service), release);
         let migration_succeeds = |release| release_spec(release).migration.is_none_or(|it| it.code == 0);
         match remedy {
             // Another fix would only replace the one that is staging.
             Remedy::PushFix(_) => {
                 self.fleet.services[&hold.service].next().is_none_or(|it| it.phase != RolloutPhase::Staging)
             }
-            Remedy::Remove(host) => self.gone_host(host.as_ref()).is_some(),
-            Remedy::BreakSlot(..) if matches!(hold.why, Why::HostStuck { .. }) => overrides,
+            Remedy::Remove(host) => self.terminated_host(host.as_ref()).is_some(),
+            Remedy::BreakSlot(..) if matches!(hold.why, HoldReason::HostStuck { .. }) => overrides,
             Remedy::BreakSlot(..) | Remedy::BreakMigrationLock(_) => {
-                self.gone_host(hold.why.host()).is_some()
+                self.terminated_host(hold.why.host()).is_some()
             }
             Remedy::Exclude(Some(host), service) => {
-                !self.settling && if service.is_some() { overrides } else { self.is_off(host) }
+                !self.settling && if service.is_some() { overrides } else { self.is_powered_off(host) }
             }
             Remedy::RetryMigration(release, _) | Remedy::ResolveMigration(release, _, Some(_)) => {
                 migration_succeeds(release)
@@ -223,8 +229,8 @@ impl World {
         let service = &self.fleet.services[&hold.service];
         let newest = service.active().and_then(|it| it.target.as_ref()).or(service.last_completed());
         match &hold.why {
-            Why::Blocked { obstacle: Obstacle::ContractDue { generation, .. } } => *generation,
-            Why::Blocked { obstacle: Obstacle::OldRelease { .. } } if hold.rollout.is_none() => {
+            HoldReason::Blocked { obstacle: Obstacle::ContractDue { generation, .. } } => *generation,
+            HoldReason::Blocked { obstacle: Obstacle::OldRelease { .. } } if hold.rollout.is_none() => {
                 self.storage.data.generation()
             }
             _ => newest.map_or(1, Release::generation),
@@ -232,23 +238,23 @@ impl World {
     }
 
     fn release_without_backup(&self, hold: &Hold) -> Option<(Release, bool)> {
-        let Why::Blocked { obstacle: Obstacle::NoBackupHost { .. } } = hold.why else { return None };
+        let HoldReason::Blocked { obstacle: Obstacle::NoBackupHost { .. } } = hold.why else { return None };
         let service = &self.fleet.services[&hold.service];
         let rollout = &service.rollouts[&hold.rollout?];
         Some((rollout.target.clone()?, rollout.downtime.requested))
     }
 
-    fn is_off(&self, host: &HostId) -> bool {
-        self.host_number(host).is_some_and(|host| !self.hosts[host].power)
+    fn is_powered_off(&self, host: &HostId) -> bool {
+        self.host_number(host).is_some_and(|host| !self.hosts[host].has_power)
     }
 
     /// The named member, or any member, if it is permanently gone.
-    fn gone_host(&self, named: Option<&HostId>) -> Option<HostIndex> {
+    fn terminated_host(&self, named: Option<&HostId>) -> Option<HostIndex> {
         let members = self.fleet.present().filter(|(host, _)| named.is_none_or(|named| named == *host));
         members.filter_map(|(host, _)| self.host_number(host)).find(|host| self.hosts[*host].terminated)
     }
 
-    fn service_no(&self, name: &ServiceName) -> ServiceIndex {
+    fn expect_service_index(&self, name: &ServiceName) -> ServiceIndex {
         self.service_number(name).unwrap_or_else(|| unreachable!("advice names only known services"))
     }
 
@@ -261,8 +267,8 @@ impl World {
         self.client_requests += 1;
         let mut by = self.caller();
         by.rights.is_operator = !self.on_call.is_ci;
-        let act = Act::Ask { service: self.services[service].clone(), by, request };
-        match self.commit(&Self::command(format!("person {}", self.client_requests), 1, act)) {
+        let mutation = Mutation::Request { service: self.services[service].clone(), by, request };
+        match self.commit(&Self::command(format!("person {}", self.client_requests), 1, mutation)) {
             Reply::Refused(refusal) => Err(refusal),
             _ => Ok(()),
         }

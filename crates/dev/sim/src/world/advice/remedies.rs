@@ -41,7 +41,7 @@ impl World {
         self.trace(|| format!("the operator follows the advice: {remedy}"));
         self.hit(remedy_label(remedy));
         self.on_call.commands += u32::from(self.settling);
-        let Err(refusal) = self.carry_out(remedy) else { return };
+        let Err(refusal) = self.apply_remedy(remedy) else { return };
         self.on_call.steps.clear();
         match refusal {
             // The database is already overwritten, so it is too late for any hint.
@@ -75,30 +75,30 @@ impl World {
         self.check_invariants(|_, _| p22_no_dead_end::refused_without_hint(remedy, &refusal));
     }
 
-    fn carry_out(&mut self, remedy: &Remedy) -> Result<(), Refusal> {
+    fn apply_remedy(&mut self, remedy: &Remedy) -> Result<(), Refusal> {
         let (service, request) = match remedy.clone() {
             Remedy::PushFix(services) => {
                 self.on_call.watches_until = self.at + WATCH_MS;
-                let services = services.iter().map(|name| self.service_no(name)).collect();
+                let services = services.iter().map(|name| self.expect_service_index(name)).collect();
                 return match self.on_call.release.take() {
                     Some((release, downtime)) => self.push_with_hints(services, &release, downtime),
                     None => self.push_fix(services, self.on_call.generation),
                 };
             }
             Remedy::Remove(host) => {
-                self.gone_host(host.as_ref()).into_iter().for_each(|host| self.commit_departure(host));
+                self.terminated_host(host.as_ref()).into_iter().for_each(|host| self.commit_departure(host));
                 return Ok(());
             }
             Remedy::Exclude(Some(host), None) => {
                 return self
                     .scenario
-                    .sharing(0)
+                    .sharing_database(0)
                     .try_for_each(|service| self.request(service, Request::Exclude { host: host.clone() }));
             }
             Remedy::Stop(service) => {
-                self.request(self.service_no(&service), Request::Stop)?;
+                self.request(self.expect_service_index(&service), Request::Stop)?;
                 self.on_call.watches_until = self.at + WATCH_MS;
-                self.on_call.stopping = Some(self.service_no(&service));
+                self.on_call.stopping = Some(self.expect_service_index(&service));
                 return Ok(());
             }
             Remedy::RecordRestore(..) | Remedy::SetSchema(..) if !self.try_restore() => {
@@ -117,27 +117,27 @@ impl World {
                 (service, Request::SetSchema { generation, undo, keep_migrations: false })
             }
             Remedy::ResolveMigration(release, service, verdict) => {
-                let verdict =
-                    verdict.unwrap_or_else(|| self.true_verdict(self.service_no(&service), &release));
+                let verdict = verdict
+                    .unwrap_or_else(|| self.true_verdict(self.expect_service_index(&service), &release));
                 (service, Request::ResolveMigration { release, verdict })
             }
             Remedy::Admit(host) => {
                 return self
                     .scenario
-                    .sharing(0)
+                    .sharing_database(0)
                     .try_for_each(|service| self.request(service, Request::Admit { host: host.clone() }));
             }
             Remedy::Resume(service) => {
-                self.end_overlap(self.service_no(&service))?;
+                self.disable_overlap(self.expect_service_index(&service))?;
                 (service, Request::Resume)
             }
             other => as_request(other),
         };
-        self.request(self.service_no(&service), request)
+        self.request(self.expect_service_index(&service), request)
     }
 
-    /// "Fix the cause" for a service that cannot run twice, as its halt describes.
-    fn end_overlap(&mut self, service: ServiceIndex) -> Result<(), Refusal> {
+    /// Sets `beside = false` for a service that cannot run twice on a host, as the message of its halt advises.
+    fn disable_overlap(&mut self, service: ServiceIndex) -> Result<(), Refusal> {
         let spec = self.scenario.service(service);
         if !(spec.singleton && self.settling) {
             return Ok(());
@@ -157,11 +157,11 @@ impl World {
         !fails
     }
 
-    fn finish_restore(&mut self, data: Data, taken: Revision) {
+    fn finish_restore(&mut self, data: Data, taken_at: Revision) {
         let storage = &mut self.storage;
         storage.data = data;
         storage.is_restoring = false;
-        storage.abandoned.extend(storage.backups.keys().filter(|id| taken < **id));
+        storage.abandoned.extend(storage.backups.keys().filter(|id| taken_at < **id));
         storage.before_restore = self.scenario.service(0).releases.iter().map(|it| it.release().id).collect();
     }
 

@@ -1,4 +1,4 @@
-//! The real database and its backups. Only programs that really run, and restores, change them.
+//! The real database and its backups. Only restores, and migrations, contracts and backups that really run, change them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ pub(crate) struct Data {
     /// The finished migrations, with their generations.
     pub(crate) migrated: BTreeMap<ReleaseId, u32>,
     pub(crate) contracted: BTreeSet<u32>,
-    /// The programs that have started but not finished, with their generations.
+    /// The migrations and contracts that have started but not finished, with their generations.
     pub(crate) half_done: BTreeSet<(Task, u32)>,
 }
 
@@ -32,12 +32,13 @@ impl Data {
         self.supports(release.generation()) && (!release.migrates || self.migrated.contains_key(&release.id))
     }
 
-    /// The operator's own backup. It is assumed to hold the state that the advised `schema set` describes.
+    /// The content of a backup that the operator took outside deployinator. It is assumed to hold the state that the
+    /// advised `schema set` describes.
     pub(super) fn rewound(&self, generation: u32, undo: &[ReleaseId]) -> Self {
         let mut data = self.clone();
         data.oldest = data.oldest.min(generation);
-        data.migrated.retain(|id, of| *of <= generation && !undo.contains(id));
-        data.contracted.retain(|of| *of <= generation);
+        data.migrated.retain(|id, step_generation| *step_generation <= generation && !undo.contains(id));
+        data.contracted.retain(|step_generation| *step_generation <= generation);
         data.half_done.clear();
         data
     }
@@ -58,7 +59,7 @@ pub(crate) struct Storage {
 }
 
 impl Storage {
-    pub(super) fn start(&mut self, release: &Release, task: Task) {
+    pub(super) fn record_start(&mut self, release: &Release, task: Task) {
         let oldest = match task {
             Task::Migrate => release.tolerates(),
             Task::Contract => release.generation(),
@@ -68,10 +69,12 @@ impl Storage {
         self.data.half_done.insert((task, release.generation()));
     }
 
-    pub(crate) fn succeed(&mut self, release: &Release, task: Task, fence: Fence) {
+    pub(crate) fn record_success(&mut self, release: &Release, task: Task, fence: Fence) {
         let generation = release.generation();
-        // Programs are cumulative, so each finishes the work of earlier ones.
-        self.data.half_done.retain(|(other, of)| *other != task || generation < *of);
+        // Migrations and contracts are cumulative: each also finishes the work of interrupted earlier ones.
+        self.data
+            .half_done
+            .retain(|(other, step_generation)| *other != task || generation < *step_generation);
         match task {
             Task::Migrate => _ = self.data.migrated.insert(release.id.clone(), generation),
             Task::Contract => _ = self.data.contracted.insert(generation),
@@ -82,7 +85,7 @@ impl Storage {
     }
 
     /// Gives a backup the id under which a log entry has listed it.
-    pub(crate) fn name_backup(&mut self, before: &Fleet, after: &Fleet) {
+    pub(crate) fn assign_backup_id(&mut self, before: &Fleet, after: &Fleet) {
         for (name, service) in &before.services {
             if let Some(lock) = &service.migration_lock
                 && let Some(backup) = after.services[name].database.history.backups.last()

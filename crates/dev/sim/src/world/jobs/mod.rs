@@ -11,7 +11,8 @@ use model::{
     Fence,
     definition::Schedule,
     fleet::{
-        Act, Fleet, JobReport, JobStep, Lock, Operator, Predecessor, RebuildParams, Reply, Report, Request,
+        Fleet, JobReport, JobStep, Lock, Mutation, Operator, Predecessor, RebuildParams, Reply, Report,
+        Request,
     },
     planner::jobs::{DueTimes, JobPlanner, MAX_CLOCK_SKEW_MS},
     time::WallTime,
@@ -23,7 +24,7 @@ use super::World;
 use crate::{
     Coverage, HostIndex, ServiceIndex,
     coverage::{EXCEPTIONS, Group, Names, hold_label},
-    invariants::Applied,
+    invariants::AppliedEntry,
     scenario::JobEvent,
 };
 
@@ -46,7 +47,7 @@ const CASES: &[&str] = &[
 ];
 pub(crate) const NAMES: Names = &[(Group::Job, CASES), (Group::Job, HOLDS), (Group::Exception, EXCEPTIONS)];
 
-/// The facts about jobs, kept apart from the fleet's records.
+/// The real state of jobs, independent of the fleet's records.
 #[derive(Default)]
 pub(crate) struct Jobs {
     /// Every run that has really started.
@@ -57,12 +58,12 @@ pub(crate) struct Jobs {
     /// The most that any clock has been behind, in milliseconds.
     pub(crate) max_lag: u64,
     /// The hosts whose clock has been ahead by more than the tolerated skew.
-    were_ahead: BTreeSet<HostIndex>,
-    /// Such hosts have been a majority of the voters.
+    hosts_ever_ahead: BTreeSet<HostIndex>,
+    /// At some time, a majority of the voters was in `hosts_ever_ahead`.
     pub(crate) was_majority_ahead: bool,
-    /// The state before the entries on jobs at the end of the log.
+    /// The state from which `cluster recover` starts. It lacks the job entries at the end of the log.
     replica: Arc<Fleet>,
-    /// Earlier proposals were sent to the cluster before the recovery.
+    /// The index of the first proposal after the recovery. Earlier proposals went to the old cluster, and are dropped.
     pub(super) first_proposal: usize,
     /// The runs whose start the recovered log lacks, with the true time of the recovery.
     pub(crate) lost_starts: BTreeMap<Fence, WallTime>,
@@ -70,7 +71,7 @@ pub(crate) struct Jobs {
 }
 
 pub(crate) fn due_times(schedule: &Schedule, now: WallTime) -> DueTimes {
-    let period: u64 = schedule.cron.parse().expect("a period in milliseconds");
+    let period: u64 = schedule.cron.parse().expect("the schedule should be a period in milliseconds");
     let latest = now.0 - now.0 % period;
     DueTimes { latest: Some(WallTime(latest)), next: Some(WallTime(latest + period)) }
 }
@@ -88,12 +89,15 @@ impl World {
     pub(super) fn on_job_event(&mut self, event: JobEvent) {
         match event {
             JobEvent::Run { service, job } => {
-                self.ask(service, Request::RunJob { job: job.parse().expect("a valid name"), host: None });
+                self.send_request(
+                    service,
+                    Request::RunJob { job: job.parse().expect("the name should be valid"), host: None },
+                );
             }
             JobEvent::BreakLocks { service } => {
-                let jobs = self.service_record(service).map(|known| known.jobs.clone()).unwrap_or_default();
+                let jobs = self.service_record(service).map(|record| record.jobs.clone()).unwrap_or_default();
                 for run in jobs.values().filter_map(|job| job.lock.as_ref()) {
-                    self.ask(
+                    self.send_request(
                         service,
                         Request::BreakGrant { lock: Lock::Job(run.job.clone()), fence: run.fence },
                     );
@@ -105,7 +109,7 @@ impl World {
                     if error < 0 {
                         self.jobs.max_lag = self.jobs.max_lag.max(error.unsigned_abs());
                     } else if error.unsigned_abs() > MAX_CLOCK_SKEW_MS {
-                        self.jobs.were_ahead.insert(host);
+                        self.jobs.hosts_ever_ahead.insert(host);
                     }
                 }
             }
@@ -119,36 +123,44 @@ impl World {
         }
     }
 
-    /// The other invariants do not model a recovery, so it only happens between rollouts.
+    /// Simulates `cluster recover`, but only in a settled fleet, because only the job checks model a recovery.
     fn recover(&mut self) {
         if !self.is_settled() {
             return;
         }
         let mut fleet = Fleet::clone(&self.jobs.replica);
         for (_, command) in (1..).zip(&self.committed).filter(|(revision, _)| *revision > fleet.revision.0) {
-            if let Act::Report { report: Report::Job(JobReport::Start { fence, .. }), .. } = &command.act {
+            if let Mutation::Report { report: Report::Job(JobReport::Start { fence, .. }), .. } =
+                &command.mutation
+            {
                 self.jobs.lost_starts.insert(*fence, self.true_wall());
             }
         }
         let from = Predecessor {
-            cluster: "old".parse().expect("a valid name"),
+            cluster: "old".parse().expect("the name should be valid"),
             last: fleet.revision,
             host: self.hosts[0].name.clone(),
             by: Operator::new("ann", "the majority is lost"),
         };
         let newest = self.fleet.incarnation;
-        fleet.rebuild(RebuildParams { from, newest, drawn: 1, gone: BTreeSet::new(), at: self.true_wall() });
+        fleet.rebuild(RebuildParams {
+            from,
+            newest,
+            nonce: 1,
+            lost_hosts: BTreeSet::new(),
+            at: self.true_wall(),
+        });
         self.trace(|| "the cluster is recovered".to_owned());
         self.fleet = Arc::new(fleet);
         self.jobs.first_proposal = self.proposals.len();
         for host in 0..self.hosts.len() {
-            self.hosts[host].behind = None;
+            self.hosts[host].stale_view = None;
             self.restart_agent(host);
         }
     }
 
     /// A host's status report has reached the leader.
-    pub(super) fn hear_clock(&mut self, host: HostIndex) {
+    pub(super) fn record_clock(&mut self, host: HostIndex) {
         let wall = self.wall(host);
         let Some(leader) = self.leaders.last_mut().filter(|_| self.scenario.has_jobs) else { return };
         let now = self.hosts[leader.host].clock.read(self.at);
@@ -168,51 +180,55 @@ impl World {
 
     fn plan_jobs(&mut self, index: usize, host: HostIndex) {
         let voters = self.voters();
-        let ahead = voters.iter().filter(|voter| self.jobs.were_ahead.contains(voter)).count();
+        let ahead = voters.iter().filter(|voter| self.jobs.hosts_ever_ahead.contains(voter)).count();
         self.jobs.was_majority_ahead |= ahead > voters.len() / 2;
         let voters = voters.iter().map(|voter| self.hosts[*voter].name.clone()).collect();
         self.leaders[index].sightings.set_voters(self.hosts[host].name.clone(), voters);
         let leader = &self.leaders[index];
-        for word in leader.holds.iter().map(|hold| hold_label(&hold.why)).filter(|word| HOLDS.contains(word))
+        for label in
+            leader.holds.iter().map(|hold| hold_label(&hold.why)).filter(|label| HOLDS.contains(label))
         {
-            self.jobs.coverage.hit(Group::Job, word);
+            self.jobs.coverage.hit(Group::Job, label);
         }
         let planner = JobPlanner {
-            fleet: leader.frozen.as_ref().unwrap_or(&self.fleet),
+            fleet: leader.deposed_view.as_ref().unwrap_or(&self.fleet),
             sightings: &leader.sightings,
             holds: leader.holds.iter().collect(),
             now: self.hosts[host].clock.read(self.at),
             wall: self.wall(host),
             calendar: &|schedule, now| Ok(due_times(schedule, now)),
         };
-        for act in planner.plan().acts {
-            let Act::Job { service, job, .. } = &act else { continue };
-            self.submit_once(host, Topic::Step(service.clone(), job.clone()), act);
+        for mutation in planner.plan().mutations {
+            let Mutation::Job { service, job, .. } = &mutation else { continue };
+            self.submit_once(host, Topic::Step(service.clone(), job.clone()), mutation);
         }
     }
 
-    pub(super) fn record_job_entry(&mut self, applied: &Applied<'_>) {
+    pub(super) fn record_job_entry(&mut self, applied: &AppliedEntry<'_>) {
         if !self.scenario.has_jobs {
             return;
         }
-        if !matches!(applied.act, Act::Job { .. } | Act::Report { report: Report::Job(_), .. }) {
+        if !matches!(applied.mutation, Mutation::Job { .. } | Mutation::Report { report: Report::Job(_), .. })
+        {
             self.jobs.replica = self.fleet.clone();
         }
-        if let Some(case) = case_of(applied.act).filter(|_| !matches!(applied.reply, Reply::Refused(_))) {
+        if let Some(case) =
+            coverage_label(applied.mutation).filter(|_| !matches!(applied.reply, Reply::Refused(_)))
+        {
             self.jobs.coverage.hit(Group::Job, case);
         }
     }
 }
 
-fn case_of(act: &Act) -> Option<&'static str> {
-    Some(match act {
-        Act::Job { step: JobStep::Reschedule { .. }, .. } => "reschedule",
-        Act::Job { step: JobStep::Grant { .. }, .. } => "grant",
-        Act::Job { step: JobStep::Revoke { .. }, .. } => "revoke",
-        Act::Job { step: JobStep::Skip { .. }, .. } => "skip",
-        Act::Ask { request: Request::RunJob { .. }, .. } => "manual run",
-        Act::Ask { request: Request::BreakGrant { lock: Lock::Job(_), .. }, .. } => "broken lock",
-        Act::Report { report: Report::Job(report), .. } => match report {
+fn coverage_label(mutation: &Mutation) -> Option<&'static str> {
+    Some(match mutation {
+        Mutation::Job { step: JobStep::Reschedule { .. }, .. } => "reschedule",
+        Mutation::Job { step: JobStep::Grant { .. }, .. } => "grant",
+        Mutation::Job { step: JobStep::Revoke { .. }, .. } => "revoke",
+        Mutation::Job { step: JobStep::Skip { .. }, .. } => "skip",
+        Mutation::Request { request: Request::RunJob { .. }, .. } => "manual run",
+        Mutation::Request { request: Request::BreakGrant { lock: Lock::Job(_), .. }, .. } => "broken lock",
+        Mutation::Report { report: Report::Job(report), .. } => match report {
             JobReport::Start { .. } => "start",
             JobReport::Ended { .. } => "end",
             JobReport::Running(runs) if runs.is_empty() => return None,

@@ -31,7 +31,7 @@ fn runner() -> Runner {
 /// Returns whether the step passed, what it printed, and which tests were started.
 fn run(runner: &Runner, tests: &[&str]) -> (bool, String, String) {
     let dir = tempfile::tempdir().unwrap();
-    let programs = [Program::of("fake", dir.path(), tests)];
+    let programs = [Program::fake("fake", dir.path(), tests)];
     let tests = programs[0].tests.iter().map(|name| Test { program: &programs[0], name }).collect();
     let result = runner.run(&Shell::new(false).unwrap(), tests).unwrap();
     let runs = fs::read_to_string(dir.path().join("runs")).unwrap().replace('\n', " ");

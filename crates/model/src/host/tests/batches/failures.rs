@@ -14,12 +14,15 @@ fn rollback_pauses_when_a_rolled_back_instance_fails() {
     for (fail, releases) in [(crash, "ab-"), (fail_probe, "aba")] {
         let mut fixture = Fixture::serving(ONE_AT_A_TIME);
         fixture.instances[2].unhealthy_releases = vec!["b"];
-        fixture.change_to("b").run_until_action("join 2").acts.clear();
+        fixture.change_to("b").run_until_action("join 2").actions.clear();
         fail(fixture.run_until_action("leave 0"));
         fixture.wait(secs(300));
-        assert_eq!((&fixture.acts, fixture.releases()), (&turns("a", &[0]), releases.into()));
+        assert_eq!((&fixture.actions, fixture.releases()), (&update_actions("a", &[0]), releases.into()));
         assert!(is_stuck(&fixture));
-        assert_eq!(fixture.instances.iter().map(|one| one.kept).collect::<Vec<_>>(), [true, false, true]);
+        assert_eq!(
+            fixture.instances.iter().map(|one| one.keep_running).collect::<Vec<_>>(),
+            [true, false, true]
+        );
 
         fixture.instances[2].unhealthy_releases.clear();
         fixture.set_process(2, process::running(release("a").id, fence(5), 99, 1));
@@ -29,8 +32,8 @@ fn rollback_pauses_when_a_rolled_back_instance_fails() {
 
 #[test]
 fn crash_loop_does_not_resume_the_rollback() {
-    for headful in [true, false] {
-        let mut fixture = Fixture::serving(Setup { headful, ..ONE_AT_A_TIME });
+    for has_balancer in [true, false] {
+        let mut fixture = Fixture::serving(Setup { has_balancer, ..ONE_AT_A_TIME });
         fixture.instances[2].unhealthy_releases = vec!["b"];
         fixture.change_to("b").run_until_action("start a 2").crash(2);
         fixture.run_until(is_stuck);
@@ -45,13 +48,16 @@ fn crash_loop_does_not_resume_the_rollback() {
 
 #[test]
 fn no_fallback_keeps_the_healthy_batch() {
-    for act in ["start b 1", "join 1"] {
+    for action in ["start b 1", "join 1"] {
         let mut fixture = Fixture::serving(ONE_AT_A_TIME);
-        without_fallback(&mut fixture).run_until_action(act).crash(0);
+        without_fallback(&mut fixture).run_until_action(action).crash(0);
         fixture.wait(secs(300));
         assert!(is_at(&fixture, Step::Idle));
         assert_eq!(fixture.releases(), "-ba");
-        assert_eq!(fixture.acts[4..], [&turns("b", &[1])[..], &["leave 0".into(), "stop 0".into()]].concat());
+        assert_eq!(
+            fixture.actions[4..],
+            [&update_actions("b", &[1])[..], &["leave 0".into(), "stop 0".into()]].concat()
+        );
     }
 }
 
@@ -94,7 +100,7 @@ fn rollback_restarts_a_hung_unchanged_instance() {
     fixture.instances[1].unhealthy_releases = vec!["b"];
     fixture.change_to("b").wait(secs(600));
     assert_eq!((is_stuck(&fixture), report_names(&fixture).pop().unwrap()), (false, "reverted".into()));
-    assert!(fixture.acts.ends_with(&turns("a", &[2])), "{:?}", fixture.acts);
+    assert!(fixture.actions.ends_with(&update_actions("a", &[2])), "{:?}", fixture.actions);
 }
 
 #[test]
@@ -103,5 +109,5 @@ fn rollback_restarts_a_hung_draining_instance() {
     fixture.change_to("b").run_until_action("leave 2").crash(1);
     fixture.wait(secs(600));
     assert_eq!((is_stuck(&fixture), report_names(&fixture).pop().unwrap()), (false, "reverted".into()));
-    assert_eq!(fixture.acts[4..], turns("a", &[2, 1]));
+    assert_eq!(fixture.actions[4..], update_actions("a", &[2, 1]));
 }

@@ -20,14 +20,14 @@ pub(super) struct Instance {
     pub(super) process: Process,
     fence: Option<Fence>,
     started: Timestamp,
-    /// The releases that fail their probe here.
+    /// The releases that fail their probe on this instance.
     pub(super) unhealthy_releases: Vec<&'static str>,
     /// The current process fails its probes.
     pub(super) hangs: bool,
     /// The end of the drain, or `None` while the instance is registered.
-    drained: Option<Timestamp>,
+    drain_end: Option<Timestamp>,
     pub(super) drain: Duration,
-    pub(super) kept: bool,
+    pub(super) keep_running: bool,
 }
 
 pub(super) struct Fixture {
@@ -39,13 +39,14 @@ pub(super) struct Fixture {
     pub(super) assignment: ServiceAssignment,
     pub(super) instances: Vec<Instance>,
     events: VecDeque<Event>,
-    changes: u64,
+    change_count: u64,
     /// Every call that changed a process or a target, such as `stop 1`.
-    pub(super) acts: Vec<String>,
+    pub(super) actions: Vec<String>,
     pub(super) reports: Vec<Report>,
     pub(super) fewest_serving: usize,
     /// The number of effects so far, without probes and queries.
     pub(super) effects: usize,
+    /// Kill the agent before the effect with this number.
     pub(super) kill_at: Option<usize>,
 }
 
@@ -59,9 +60,9 @@ impl Fixture {
             started: Timestamp(0),
             unhealthy_releases: Vec::new(),
             hangs: false,
-            drained: None,
+            drain_end: None,
             drain: secs(3),
-            kept: true,
+            keep_running: true,
         };
         let mut fixture = Self {
             host: Host::new(setup, ledger.clone()),
@@ -71,8 +72,8 @@ impl Fixture {
             assignment: idle_assignment(Some("a")),
             instances: (1..=3).map(instance).collect(),
             events: VecDeque::new(),
-            changes: 10,
-            acts: Vec::new(),
+            change_count: 10,
+            actions: Vec::new(),
             reports: Vec::new(),
             fewest_serving: 3,
             effects: 0,
@@ -102,10 +103,10 @@ impl Fixture {
 
     /// Advances time until the condition holds.
     #[track_caller]
-    pub(super) fn run_until(&mut self, holds: impl Fn(&Self) -> bool) -> &mut Self {
+    pub(super) fn run_until(&mut self, condition: impl Fn(&Self) -> bool) -> &mut Self {
         let deadline = self.now + secs(3600);
-        while !holds(self) {
-            assert!(self.now < deadline, "{:?}\n{:?}", self.acts, self.host.sighting(self.now));
+        while !condition(self) {
+            assert!(self.now < deadline, "{:?}\n{:?}", self.actions, self.host.sighting(self.now));
             self.now = self.now + TICK;
             let event = self.events.pop_front().unwrap_or(Event::DeadlinePassed);
             self.handle(event);
@@ -117,8 +118,8 @@ impl Fixture {
     }
 
     #[track_caller]
-    pub(super) fn run_until_action(&mut self, act: &str) -> &mut Self {
-        self.run_until(|fixture| fixture.acts.iter().any(|done| done == act))
+    pub(super) fn run_until_action(&mut self, action: &str) -> &mut Self {
+        self.run_until(|fixture| fixture.actions.iter().any(|done| done == action))
     }
 
     #[track_caller]
@@ -149,13 +150,13 @@ impl Fixture {
         self.instances[number].process = process;
         self.instances[number].started = self.now;
         self.instances[number].hangs = false;
-        self.changes += 1;
+        self.change_count += 1;
         self.events.push_back(Event::ProcessChanged(self.observe()));
     }
 
     fn observe(&self) -> Observation {
         let observe_instance = |instance: &Instance| Observation {
-            change: self.changes,
+            change_count: self.change_count,
             process: instance.process.clone(),
             migration: None,
             fence: instance.fence,
@@ -174,7 +175,7 @@ impl Fixture {
     }
 
     fn health(&self, number: usize) -> TargetHealth {
-        match self.instances[number].drained {
+        match self.instances[number].drain_end {
             Some(end) if end <= self.now => TargetHealth::Absent,
             Some(_) => TargetHealth::Draining,
             None if self.is_healthy(number) => TargetHealth::InService,
@@ -184,38 +185,38 @@ impl Fixture {
 
     fn handle(&mut self, event: Event) {
         for effect in self.host.handle(event, self.now) {
-            let (only, effect) = effect.by_instances();
-            if !matches!(effect, Effect::Probe { .. } | Effect::QueryStanding { .. }) {
+            let (selected, effect) = effect.by_instances();
+            if !matches!(effect, Effect::Probe { .. } | Effect::QueryTargetHealth { .. }) {
                 self.effects += 1;
                 if self.kill_at == Some(self.effects) {
                     return self.restart_agent();
                 }
             }
-            let only = only.unwrap_or_else(|| (0..3).collect());
-            let numbers: Vec<usize> = only.into_iter().map(|number| number as usize).collect();
-            let answer = self.perform(effect, &numbers);
-            self.events.extend(answer);
+            let selected = selected.unwrap_or_else(|| (0..3).collect());
+            let numbers: Vec<usize> = selected.into_iter().map(|number| number as usize).collect();
+            let response = self.perform(effect, &numbers);
+            self.events.extend(response);
             let serving = (0..3).filter(|number| self.health(*number) == TargetHealth::InService).count();
             self.fewest_serving = self.fewest_serving.min(serving);
         }
     }
 
-    fn perform(&mut self, effect: Effect, only: &[usize]) -> Option<Event> {
-        only.iter().for_each(|number| self.act(&effect, *number));
+    fn perform(&mut self, effect: Effect, selected: &[usize]) -> Option<Event> {
+        selected.iter().for_each(|number| self.apply_to_instance(&effect, *number));
         Some(match effect {
             Effect::Persist(ledger) => {
                 self.disk = serde_json::to_string(&Stored::from(*ledger)).unwrap();
                 return None;
             }
             Effect::Observe { ticket } => Event::Observed { ticket, result: Ok(self.observe()) },
-            Effect::QueryStanding { ticket, .. } => {
-                let mut all: Vec<_> = only.iter().map(|number| self.health(*number)).collect();
-                all.dedup();
-                let health = if all.len() == 1 { all.remove(0) } else { TargetHealth::Initial };
-                Event::StandingRead { ticket, age: Duration::ZERO, result: Ok(health) }
+            Effect::QueryTargetHealth { ticket, .. } => {
+                let mut healths: Vec<_> = selected.iter().map(|number| self.health(*number)).collect();
+                healths.dedup();
+                let health = if healths.len() == 1 { healths.remove(0) } else { TargetHealth::Initial };
+                Event::TargetHealthRead { ticket, age: Duration::ZERO, result: Ok(health) }
             }
             Effect::Probe { ticket } => {
-                let passes = only.iter().all(|number| self.is_healthy(*number));
+                let passes = selected.iter().all(|number| self.is_healthy(*number));
                 Event::Probed {
                     ticket,
                     result: passes.then_some(()).ok_or(ProbeError::Service("503".into())),
@@ -225,13 +226,13 @@ impl Fixture {
                 Event::StagedRead { ticket, result: Ok(["a", "b", "c"].map(|id| release(id).id).into()) }
             }
             Effect::PrestartCheck { ticket, .. } => {
-                Event::PrestartChecked { ticket, outlook: PrestartResult::default() }
+                Event::PrestartChecked { ticket, obstacles: PrestartResult::default() }
             }
             Effect::Leave { ticket, .. } => Event::Left { ticket, result: Ok(None) },
             Effect::Join { ticket } => Event::Joined { ticket, result: Ok(()) },
             Effect::Stop { ticket, .. } => Event::Stopped { ticket, result: Ok(self.observe()) },
             Effect::VerifyAndStart { ticket, .. } => Event::Started { ticket, result: Ok(self.observe()) },
-            Effect::KeepRunning { ticket, .. } => Event::Kept { ticket, result: Ok(()) },
+            Effect::KeepRunning { ticket, .. } => Event::KeepRunningSet { ticket, result: Ok(()) },
             Effect::ReadTail { ticket, .. } => Event::TailRead { ticket, result: Ok(String::new()) },
             Effect::Propose { id, report } => {
                 if matches!(
@@ -249,29 +250,29 @@ impl Fixture {
         })
     }
 
-    fn act(&mut self, effect: &Effect, number: usize) {
+    fn apply_to_instance(&mut self, effect: &Effect, number: usize) {
         let health = self.health(number);
         let instance = &mut self.instances[number];
-        let act = match effect {
-            Effect::Leave { .. } if instance.drained.is_none() => {
-                instance.drained = Some(self.now + instance.drain);
+        let action = match effect {
+            Effect::Leave { .. } if instance.drain_end.is_none() => {
+                instance.drain_end = Some(self.now + instance.drain);
                 "leave".to_owned()
             }
-            Effect::Join { .. } if instance.drained.take().is_some() => "join".to_owned(),
+            Effect::Join { .. } if instance.drain_end.take().is_some() => "join".to_owned(),
             Effect::Stop { fence, .. } if instance.process != Process::Stopped => {
-                let is_drained = !self.setup.headful || health == TargetHealth::Absent;
+                let is_drained = !self.setup.has_balancer || health == TargetHealth::Absent;
                 assert!(
                     is_drained || !instance.process.is_running(),
                     "instance {number} is stopped while {health:?}"
                 );
                 instance.fence = Some(*fence);
-                instance.kept = false;
+                instance.keep_running = false;
                 self.set_process(number, Process::Stopped);
                 "stop".to_owned()
             }
             Effect::VerifyAndStart { fence, release, .. } if !instance.process.is_running() => {
                 instance.fence = Some(*fence);
-                let pid = u32::try_from(self.changes).unwrap();
+                let pid = u32::try_from(self.change_count).unwrap();
                 self.set_process(number, running(release.id.clone(), *fence, pid, 0));
                 format!("start {}", release.id)
             }
@@ -284,11 +285,11 @@ impl Fixture {
             }
             Effect::KeepRunning { fence, .. } => {
                 instance.fence = Some(*fence);
-                instance.kept = true;
+                instance.keep_running = true;
                 return;
             }
             _ => return,
         };
-        self.acts.push(format!("{act} {number}"));
+        self.actions.push(format!("{action} {number}"));
     }
 }

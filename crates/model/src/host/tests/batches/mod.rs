@@ -5,7 +5,7 @@ mod fixture;
 
 use fixture::Fixture;
 
-use super::{world::name, *};
+use super::{world::report_name, *};
 use crate::{
     fleet::{Cause, Failure, Report},
     host::{Process, Step, Stored},
@@ -14,14 +14,18 @@ use crate::{
 const ONE_AT_A_TIME: Setup = Setup { instances: 3, instances_at_once: Some(1), ..WITH_BALANCER };
 
 /// The expected calls for updating these instances one at a time.
-fn turns(release: &str, instances: &[u32]) -> Vec<String> {
-    let acts = ["leave".to_owned(), "stop".to_owned(), format!("start {release}"), "join".to_owned()];
-    instances.iter().flat_map(|number| acts.iter().map(move |act| format!("{act} {number}"))).collect()
+fn update_actions(release: &str, instances: &[u32]) -> Vec<String> {
+    let actions = ["leave".to_owned(), "stop".to_owned(), format!("start {release}"), "join".to_owned()];
+    instances
+        .iter()
+        .flat_map(|number| actions.iter().map(move |action| format!("{action} {number}")))
+        .collect()
 }
 
 fn report_names(fixture: &Fixture) -> Vec<String> {
-    let of_change = |report: &&Report| !matches!(report, Report::Availability { .. } | Report::Runs { .. });
-    fixture.reports.iter().filter(of_change).map(name).collect()
+    let is_change_report =
+        |report: &&Report| !matches!(report, Report::Availability { .. } | Report::CurrentRelease { .. });
+    fixture.reports.iter().filter(is_change_report).map(report_name).collect()
 }
 
 fn failure(fixture: &Fixture) -> &Failure {
@@ -44,32 +48,32 @@ fn is_stuck(fixture: &Fixture) -> bool {
 fn instances_change_in_turn_and_phases_report_once() {
     let mut fixture = Fixture::serving(ONE_AT_A_TIME);
     fixture.change_to("b").run_until_action("leave 1");
-    let seen = fixture.host.sighting(fixture.now);
+    let sighting = fixture.host.sighting(fixture.now);
     assert_eq!(
-        seen.phase,
+        sighting.phase,
         PhaseKind::Joining,
-        "status shows a wait only under the phase that the fleet knows"
+        "the status should keep the phase last reported to the fleet"
     );
-    assert!(seen.waits_for.unwrap().starts_with("connections to drain on instance 1 (2 of 3), up to"));
+    assert!(sighting.waits_for.unwrap().starts_with("connections to drain on instance 1 (2 of 3), up to"));
     fixture.run_until_action("join 2");
     let joined = fixture.now;
     fixture.run_until_finished();
     assert!(Policy::default().soak <= fixture.now.since(joined));
-    assert_eq!((&fixture.acts, fixture.fewest_serving), (&turns("b", &[0, 1, 2]), 2));
+    assert_eq!((&fixture.actions, fixture.fewest_serving), (&update_actions("b", &[0, 1, 2]), 2));
     let phases = ["granted", "draining", "stopping", "starting", "probing", "joining", "soaking"];
-    let moves = phases.windows(2).map(|pair| pair.join(" > "));
-    assert_eq!(report_names(&fixture), moves.chain(["changed".to_owned()]).collect::<Vec<_>>());
+    let transitions = phases.windows(2).map(|pair| pair.join(" > "));
+    assert_eq!(report_names(&fixture), transitions.chain(["changed".to_owned()]).collect::<Vec<_>>());
 }
 
 #[test]
 fn restart_and_headless_service_use_batches() {
     assert_eq!(
-        Fixture::serving(ONE_AT_A_TIME).change_to("a").run_until_finished().acts,
-        turns("a", &[0, 1, 2])
+        Fixture::serving(ONE_AT_A_TIME).change_to("a").run_until_finished().actions,
+        update_actions("a", &[0, 1, 2])
     );
-    let mut fixture = Fixture::serving(Setup { headful: false, ..ONE_AT_A_TIME });
+    let mut fixture = Fixture::serving(Setup { has_balancer: false, ..ONE_AT_A_TIME });
     fixture.change_to("b").run_until_finished();
-    assert_eq!(fixture.acts, ["stop 0", "start b 0", "stop 1", "start b 1", "stop 2", "start b 2"]);
+    assert_eq!(fixture.actions, ["stop 0", "start b 0", "stop 1", "start b 1", "stop 2", "start b 2"]);
     assert_eq!(fixture.fewest_serving, 2);
 }
 
@@ -78,8 +82,8 @@ fn batch_size_two_updates_the_third_instance_last() {
     let mut fixture = Fixture::serving(Setup { instances_at_once: Some(2), ..ONE_AT_A_TIME });
     fixture.change_to("b").run_until_finished();
     assert_eq!(
-        (&fixture.acts[..2], &fixture.acts[8..]),
-        (&["leave 0", "leave 1"].map(String::from)[..], &turns("b", &[2])[..])
+        (&fixture.actions[..2], &fixture.actions[8..]),
+        (&["leave 0", "leave 1"].map(String::from)[..], &update_actions("b", &[2])[..])
     );
     assert_eq!(fixture.fewest_serving, 1);
 }
@@ -90,7 +94,7 @@ fn batches_are_skipped_when_not_applicable() {
     {
         let mut fixture = Fixture::serving(setup);
         fixture.change_to("b").run_until_action("leave 0");
-        assert_eq!(fixture.acts, ["leave 0", "leave 1", "leave 2"]);
+        assert_eq!(fixture.actions, ["leave 0", "leave 1", "leave 2"]);
         assert!(fixture.disk.starts_with(r#"{"version":"v1""#));
     }
     let mut fixture = Fixture::serving(ONE_AT_A_TIME);
@@ -106,10 +110,10 @@ fn rollback_starts_with_the_failed_instance() {
     fixture.instances[1].unhealthy_releases = vec!["b"];
     fixture.change_to("b").run_until_finished();
     assert_eq!(
-        fixture.acts[4..11],
+        fixture.actions[4..11],
         ["leave 1", "stop 1", "start b 1", "stop 1", "start a 1", "join 1", "leave 0"]
     );
-    assert_eq!(fixture.acts[10..], turns("a", &[0]));
+    assert_eq!(fixture.actions[10..], update_actions("a", &[0]));
     assert_eq!(
         (failure(&fixture).cause, report_names(&fixture).pop().unwrap()),
         (Cause::Release, "reverted".into())
@@ -117,9 +121,9 @@ fn rollback_starts_with_the_failed_instance() {
     assert_eq!((fixture.releases(), fixture.fewest_serving), ("aaa".into(), 2));
 
     // The instances run under different fences now.
-    fixture.wait(secs(5)).acts.clear();
+    fixture.wait(secs(5)).actions.clear();
     fixture.set_process(0, Process::Stopped);
-    assert_eq!(fixture.wait(secs(5)).acts, ["start a 0"]);
+    assert_eq!(fixture.wait(secs(5)).actions, ["start a 0"]);
 }
 
 #[test]
@@ -130,8 +134,8 @@ fn late_instance_failure_fails_the_change() {
         let mut fixture = Fixture::serving(ONE_AT_A_TIME);
         fail(fixture.change_to("b").run_until_action("leave 2"));
         fixture.run_until_finished();
-        assert_eq!(fixture.acts[8..10], ["leave 2", "join 2"]);
-        assert_eq!(fixture.acts[10..], turns("a", &[0, 1]));
+        assert_eq!(fixture.actions[8..10], ["leave 2", "join 2"]);
+        assert_eq!(fixture.actions[10..], update_actions("a", &[0, 1]));
         assert_eq!(failure(&fixture).reason, format!("instance 0 failed after its update: {why}"));
         assert_eq!(failure(&fixture).cause, Cause::Release);
     }
@@ -143,7 +147,7 @@ fn instance_that_fails_the_soak_is_rolled_back_first() {
     fixture.change_to("b").run_until(|fixture| is_at(fixture, Step::Soaking)).instances[1]
         .unhealthy_releases = vec!["b"];
     fixture.run_until_finished();
-    assert_eq!((&fixture.acts[12..], fixture.fewest_serving), (&turns("a", &[1, 0, 2])[..], 2));
+    assert_eq!((&fixture.actions[12..], fixture.fewest_serving), (&update_actions("a", &[1, 0, 2])[..], 2));
 }
 
 #[test]
@@ -154,7 +158,7 @@ fn instance_that_is_down_or_unhealthy_goes_first() {
         let mut fixture = Fixture::serving(ONE_AT_A_TIME);
         fail(fixture.wait(secs(2)));
         fixture.wait(secs(2)).change_to("b").run_until_finished();
-        assert_eq!((&fixture.acts, fixture.fewest_serving), (&turns("b", &[2, 0, 1]), 2));
+        assert_eq!((&fixture.actions, fixture.fewest_serving), (&update_actions("b", &[2, 0, 1]), 2));
     }
 }
 
@@ -168,12 +172,20 @@ fn abort_or_drain_timeout_reverts_changed_instances() {
         ("aaa".into(), "reverted".into())
     );
 
-    for (endless, end, acts) in [(0, "abandoned", 2), (1, "reverted", 10)] {
+    for (slow_instance, last_report, action_count) in [(0, "abandoned", 2), (1, "reverted", 10)] {
         let mut fixture = Fixture::serving(ONE_AT_A_TIME);
-        fixture.instances[endless].drain = secs(9000);
+        fixture.instances[slow_instance].drain = secs(9000);
         fixture.change_to("b").run_until_finished();
-        assert_eq!((fixture.releases(), report_names(&fixture).pop().unwrap()), ("aaa".into(), end.into()));
-        assert_eq!((fixture.acts.len(), fixture.fewest_serving), (acts, 2), "{:?}", fixture.acts);
+        assert_eq!(
+            (fixture.releases(), report_names(&fixture).pop().unwrap()),
+            ("aaa".into(), last_report.into())
+        );
+        assert_eq!(
+            (fixture.actions.len(), fixture.fewest_serving),
+            (action_count, 2),
+            "{:?}",
+            fixture.actions
+        );
     }
 }
 
@@ -183,7 +195,7 @@ fn failed_rollback_stops_no_further_instance() {
     fixture.change_to("b").run_until_action("leave 1").instances[1].unhealthy_releases = vec!["a", "b"];
     fixture.run_until(is_stuck).wait(secs(300));
     assert_eq!((fixture.releases(), fixture.fewest_serving), ("baa".into(), 2));
-    assert_eq!(fixture.instances.iter().map(|one| one.kept).collect::<Vec<_>>(), [false, true, true]);
+    assert_eq!(fixture.instances.iter().map(|one| one.keep_running).collect::<Vec<_>>(), [false, true, true]);
     fixture.instances[1].unhealthy_releases.clear();
     fixture.run_until_finished();
     assert_eq!((fixture.releases(), fixture.fewest_serving), ("aaa".into(), 2));
@@ -193,7 +205,7 @@ fn failed_rollback_stops_no_further_instance() {
 fn next_change_restores_leftover_instances() {
     let mut fixture = Fixture::serving(ONE_AT_A_TIME);
     fixture.change_to("b").run_until_action("leave 1").instances[1].unhealthy_releases = vec!["a", "b", "c"];
-    fixture.run_until(is_stuck).wait(secs(5)).acts.clear();
+    fixture.run_until(is_stuck).wait(secs(5)).actions.clear();
     fixture.assignment.change = Some(grant(6, Some("a"), Some("c")));
     fixture.assign().run_until_action("start c 1").instances[1].unhealthy_releases = vec!["c"];
     fixture.run_until_finished();
@@ -221,31 +233,36 @@ fn agent_can_be_killed_before_any_effect() {
             fixture.change_to("b").run_until_finished();
             fixture
         };
-        let whole = run(None);
-        assert!(whole.effects > 40);
-        for at in 1..=whole.effects {
+        let baseline = run(None);
+        assert!(baseline.effects > 40);
+        for at in 1..=baseline.effects {
             let fixture = run(Some(at));
             assert_eq!(
-                (&fixture.acts, fixture.fewest_serving),
-                (&whole.acts, 2),
+                (&fixture.actions, fixture.fewest_serving),
+                (&baseline.actions, 2),
                 "killed before effect {at}"
             );
-            assert_eq!(report_names(&fixture).pop(), report_names(&whole).pop(), "killed before effect {at}");
+            assert_eq!(
+                report_names(&fixture).pop(),
+                report_names(&baseline).pop(),
+                "killed before effect {at}"
+            );
         }
     }
 }
 
 #[test]
 fn reboot_continues_all_instances_together() {
-    for (act, releases) in [("leave 0", "bbb"), ("stop 1", "bbb"), ("join 1", "bbb"), ("start a 1", "aaa")] {
+    for (action, releases) in [("leave 0", "bbb"), ("stop 1", "bbb"), ("join 1", "bbb"), ("start a 1", "aaa")]
+    {
         let mut fixture = Fixture::serving(ONE_AT_A_TIME);
         fixture.instances[1].unhealthy_releases = if releases == "aaa" { vec!["b"] } else { vec![] };
-        fixture.change_to("b").run_until_action(act).acts.clear();
+        fixture.change_to("b").run_until_action(action).actions.clear();
         (0..3).for_each(|number| fixture.set_process(number, Process::Stopped));
         fixture.restart_agent();
         fixture.run_until(|fixture| fixture.releases() != "---");
-        assert_eq!(fixture.releases(), releases, "after {act}");
-        assert_eq!(fixture.run_until_finished().releases(), releases, "after {act}");
+        assert_eq!(fixture.releases(), releases, "after {action}");
+        assert_eq!(fixture.run_until_finished().releases(), releases, "after {action}");
     }
 }
 

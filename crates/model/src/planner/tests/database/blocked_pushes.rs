@@ -8,7 +8,7 @@ const JOBS: &str = "jobs";
 fn partners_with_downtime() -> Fixture {
     let mut fixture = Fixture::partners();
     for service in [WEB, WORKER] {
-        fixture.ask(service, set_policy(|policy| policy.downtime = true));
+        fixture.submit(service, set_policy(|policy| policy.downtime = true));
     }
     fixture
 }
@@ -16,7 +16,7 @@ fn partners_with_downtime() -> Fixture {
 /// Adds a third partner on h4, which runs nothing yet.
 fn add_jobs(fixture: &mut Fixture) {
     fixture.enrol(4, JOBS, false);
-    fixture.ask(JOBS, set_policy(|policy| policy.schema_of = Some(name(WEB))));
+    fixture.submit(JOBS, set_policy(|policy| policy.schema_of = Some(name(WEB))));
 }
 
 #[track_caller]
@@ -34,9 +34,9 @@ fn assert_completed(fixture: &Fixture, services: &[&str], release: &Release) {
 #[test]
 fn joint_push_replaces_push_that_waits_for_partner() {
     let mut fixture = partners_with_downtime();
-    fixture.ask(WEB, push(plain_release("m1")));
+    fixture.submit(WEB, push(plain_release("m1")));
     fixture.assert_held("old_release_runs");
-    assert_eq!(fixture.ask(WEB, push_with(plain_release("b"), &[WORKER], false)), "h1 b, h2 b, h3 b");
+    assert_eq!(fixture.submit(WEB, push_with(plain_release("b"), &[WORKER], false)), "h1 b, h2 b, h3 b");
     assert_completed(&fixture, &[WEB, WORKER], &plain_release("b"));
 }
 
@@ -44,29 +44,29 @@ fn joint_push_replaces_push_that_waits_for_partner() {
 fn blocked_push_must_be_aborted_at_level_4() {
     let mut fixture = partners_with_downtime();
     fixture.harness.fleet.level = LEVEL_4;
-    fixture.harness.apply(Act::Enrol(Enrolment { level: LEVEL_4, ..enrolment(1, WEB, false) }));
-    fixture.ask(WEB, push(plain_release("m1")));
-    assert_eq!(fixture.ask(WEB, push_with(plain_release("b"), &[WORKER], false)), "");
+    fixture.harness.apply(Mutation::Enrol(Enrolment { level: LEVEL_4, ..enrolment(1, WEB, false) }));
+    fixture.submit(WEB, push(plain_release("m1")));
+    assert_eq!(fixture.submit(WEB, push_with(plain_release("b"), &[WORKER], false)), "");
     assert!(!fixture.harness.fleet.may_stage_next(&name(WEB)));
-    fixture.ask(WEB, ABORT);
+    fixture.submit(WEB, ABORT);
     assert_completed(&fixture, &[WEB, WORKER], &plain_release("b"));
 }
 
 #[test]
 fn joint_push_replaces_push_that_staged_first() {
     let mut fixture = partners_with_downtime();
-    fixture.harness.ask(&name(WEB), push(plain_release("m1")));
-    fixture.ask(WEB, push_with(plain_release("b"), &[WORKER], false));
+    fixture.harness.submit(&name(WEB), push(plain_release("m1")));
+    fixture.submit(WEB, push_with(plain_release("b"), &[WORKER], false));
     assert_completed(&fixture, &[WEB, WORKER], &plain_release("b"));
 }
 
 #[test]
 fn one_abort_and_joint_push_end_mutual_wait() {
     let mut fixture = partners_with_downtime();
-    fixture.ask(WORKER, push(plain_release("m1")));
-    fixture.ask(WEB, push(plain_release("m2")));
-    fixture.ask(WORKER, ABORT);
-    fixture.ask(WORKER, push_with(plain_release("b"), &[WEB], false));
+    fixture.submit(WORKER, push(plain_release("m1")));
+    fixture.submit(WEB, push(plain_release("m2")));
+    fixture.submit(WORKER, ABORT);
+    fixture.submit(WORKER, push_with(plain_release("b"), &[WEB], false));
     assert_completed(&fixture, &[WEB, WORKER], &plain_release("b"));
 }
 
@@ -75,27 +75,27 @@ fn joint_push_replaces_downtime_that_its_target_blocks() {
     let mut fixture = Fixture::new();
     add_jobs(&mut fixture);
     fixture.hanging_action = "h2 stops";
-    fixture.ask(WEB, push_with(schema(3, 2), &[], true));
-    fixture.ask(WEB, push_with(schema(1, 0), &[JOBS], false));
+    fixture.submit(WEB, push_with(schema_release(3, 2), &[], true));
+    fixture.submit(WEB, push_with(schema_release(1, 0), &[JOBS], false));
     fixture.hanging_action = "";
     fixture.run();
-    assert_completed(&fixture, &[WEB, JOBS], &schema(1, 0));
+    assert_completed(&fixture, &[WEB, JOBS], &schema_release(1, 0));
 }
 
 #[test]
 fn fix_replaces_blocked_joint_push_that_cannot_abort() {
     let mut fixture = Fixture::partners();
     fixture.hanging_action = "h1 m1";
-    fixture.ask(WEB, push_with(schema(1, 1), &[WORKER], true));
+    fixture.submit(WEB, push_with(schema_release(1, 1), &[WORKER], true));
     // This is accepted without downtime, because h1 has not finished starting the older release.
-    fixture.ask(WEB, push_with(schema(2, 2), &[WORKER], false));
+    fixture.submit(WEB, push_with(schema_release(2, 2), &[WORKER], false));
     fixture.hanging_action = "";
     fixture.run();
     fixture.assert_held("old_release_runs");
-    assert_eq!(fixture.expect_refusal(WEB, ABORT).word(), "below floor");
+    assert_eq!(fixture.expect_refusal(WEB, ABORT).label(), "below floor");
 
-    let fix = Release { schema: schema(2, 2).schema, ..plain_release("m2-fix") };
-    fixture.ask(WEB, push_with(fix.clone(), &[], true));
+    let fix = Release { schema: schema_release(2, 2).schema, ..plain_release("m2-fix") };
+    fixture.submit(WEB, push_with(fix.clone(), &[], true));
     assert_completed(&fixture, &[WEB], &fix);
 }
 
@@ -103,9 +103,9 @@ fn fix_replaces_blocked_joint_push_that_cannot_abort() {
 fn overlapping_joint_push_replaces_blocked_one() {
     let mut fixture = partners_with_downtime();
     add_jobs(&mut fixture);
-    fixture.ask(WEB, push_with(plain_release("m1"), &[JOBS], false));
-    assert_eq!(fixture.ask(WEB, push(plain_release("b"))), "", "a single push still queues");
-    fixture.ask(WEB, push_with(plain_release("c"), &[WORKER], false));
+    fixture.submit(WEB, push_with(plain_release("m1"), &[JOBS], false));
+    assert_eq!(fixture.submit(WEB, push(plain_release("b"))), "", "a single push still queues");
+    fixture.submit(WEB, push_with(plain_release("c"), &[WORKER], false));
     assert_completed(&fixture, &[WEB, WORKER], &plain_release("c"));
     assert_eq!(fixture.phase(JOBS), "superseded");
 }
@@ -113,10 +113,10 @@ fn overlapping_joint_push_replaces_blocked_one() {
 #[test]
 fn hotfix_replaces_push_that_waits_for_contract_of_partner() {
     let mut fixture = Fixture::partners();
-    fixture.ask(WORKER, push(contract_release("m1")));
-    fixture.ask(WEB, push(schema(2, 0)));
+    fixture.submit(WORKER, push(contract_release("m1")));
+    fixture.submit(WEB, push(schema_release(2, 0)));
     fixture.assert_held("contract_pending");
-    fixture.ask(WEB, push(contract_release("b")));
+    fixture.submit(WEB, push(contract_release("b")));
     assert_completed(&fixture, &[WEB], &contract_release("b"));
 }
 
@@ -124,8 +124,8 @@ fn hotfix_replaces_push_that_waits_for_contract_of_partner() {
 fn unblocked_downtime_push_is_not_superseded() {
     let mut fixture = partners_with_downtime();
     fixture.hanging_action = "h2 stops";
-    fixture.ask(WEB, push_with(plain_release("m1"), &[WORKER], false));
-    fixture.ask(WEB, push_with(plain_release("b"), &[WORKER], false));
+    fixture.submit(WEB, push_with(plain_release("m1"), &[WORKER], false));
+    fixture.submit(WEB, push_with(plain_release("b"), &[WORKER], false));
     fixture.hanging_action = "";
     assert!(fixture.run().starts_with("h2 stops, h1 bin/migrate"));
 }
@@ -134,8 +134,8 @@ fn unblocked_downtime_push_is_not_superseded() {
 fn downtime_of_queued_joint_push_holds_earlier_migration() {
     let mut fixture = Fixture::partners();
     fixture.hanging_action = "h2 stops";
-    fixture.ask(WEB, push_with(plain_release("m1"), &[], true));
-    let mut log = fixture.ask(WORKER, push_with(plain_release("m1"), &[WEB], true));
+    fixture.submit(WEB, push_with(plain_release("m1"), &[], true));
+    let mut log = fixture.submit(WORKER, push_with(plain_release("m1"), &[WEB], true));
     fixture.hanging_action = "";
     log += &fixture.run();
     let (before_migration, _) = log.split_once("bin/migrate").unwrap();

@@ -1,12 +1,12 @@
-//! Dead ends that the simulator's advice-following operator has found.
+//! Regression tests for states in which the simulator could not make progress by following the holds' advice.
 
 use super::*;
 use crate::{advice::Remedy, policy::OnFailure};
 
 #[track_caller]
-fn assert_advised(fixture: &Fixture, why: &str, remedy: &Remedy) {
+fn assert_advised(fixture: &Fixture, hold_name: &str, remedy: &Remedy) {
     let mut holds =
-        fixture.harness.holds.iter().filter(|(hold, _)| hold.needs_person && hold.why.name() == why);
+        fixture.harness.holds.iter().filter(|(hold, _)| hold.needs_person && hold.why.name() == hold_name);
     assert!(
         holds.any(|(hold, _)| hold.ends_when().remedies().any(|it| it == remedy)),
         "{:?}",
@@ -18,10 +18,10 @@ fn assert_advised(fixture: &Fixture, why: &str, remedy: &Remedy) {
 fn deadlocked_downtimes_advise_an_abort() {
     let mut fixture = Fixture::partners();
     for service in [WEB, WORKER] {
-        fixture.ask(service, set_policy(|it| it.downtime = true));
+        fixture.submit(service, set_policy(|it| it.downtime = true));
     }
-    fixture.ask(WEB, push(plain_release("m1")));
-    fixture.ask(WORKER, push(plain_release("m2")));
+    fixture.submit(WEB, push(plain_release("m1")));
+    fixture.submit(WORKER, push(plain_release("m2")));
     assert_advised(&fixture, "old_release_runs", &Remedy::Abort(name(WEB)));
     assert_advised(&fixture, "old_release_runs", &Remedy::PushFix(vec![name(WEB), name(WORKER)]));
 }
@@ -29,13 +29,13 @@ fn deadlocked_downtimes_advise_an_abort() {
 #[test]
 fn push_blocking_its_own_contract_advises_an_abort() {
     let mut fixture = Fixture::partners();
-    fixture.ask(WORKER, push(contract_release("m1")));
-    fixture.ask(WEB, push_with(schema(2, 2), &[WORKER], true));
-    fixture.ask(WORKER, Request::Contract);
+    fixture.submit(WORKER, push(contract_release("m1")));
+    fixture.submit(WEB, push_with(schema_release(2, 2), &[WORKER], true));
+    fixture.submit(WORKER, Request::Contract);
     assert_advised(&fixture, "contract_pending", &Remedy::Abort(name(WEB)));
 }
 
-/// Lets h1 get stuck in its hanging change.
+/// Reports that h1, whose change is hanging, is stuck because its rollback failed.
 fn report_stuck(fixture: &mut Fixture) {
     let fence = fixture.harness.fleet.hosts[&h(1)].services[&name(WEB)].change.as_ref().unwrap().fence;
     let failure = Failure {
@@ -52,9 +52,9 @@ fn fix_replaces_a_joint_push_with_a_stuck_host() {
     for also in [&[][..], &[WORKER]] {
         let mut fixture = Fixture::partners();
         fixture.hanging_action = "h1 b";
-        fixture.ask(WEB, push_with(plain_release("b"), &[WORKER], false));
+        fixture.submit(WEB, push_with(plain_release("b"), &[WORKER], false));
         report_stuck(&mut fixture);
-        fixture.ask(WEB, push_with(plain_release("c"), also, false));
+        fixture.submit(WEB, push_with(plain_release("c"), also, false));
         assert_eq!(fixture.service(WEB).last_completed(), Some(&plain_release("c")));
     }
 }
@@ -63,11 +63,11 @@ fn fix_replaces_a_joint_push_with_a_stuck_host() {
 fn stuck_host_gets_another_turn_after_stop() {
     let mut fixture = Fixture::new();
     fixture.hanging_action = "h1 m1";
-    fixture.ask(WEB, push_with(schema(1, 1), &[], true));
+    fixture.submit(WEB, push_with(schema_release(1, 1), &[], true));
     report_stuck(&mut fixture);
-    fixture.ask(WEB, Request::Stop);
+    fixture.submit(WEB, Request::Stop);
     fixture.hanging_action = "";
-    fixture.ask(WEB, Request::Start);
+    fixture.submit(WEB, Request::Start);
     assert_eq!(fixture.phase(WEB), "completed", "{:?}", fixture.harness.holds);
 }
 
@@ -75,12 +75,12 @@ fn stuck_host_gets_another_turn_after_stop() {
 fn stuck_host_that_has_lost_its_slot_still_has_a_hold() {
     let mut fixture = Fixture::new();
     fixture.hanging_action = "h1 b";
-    fixture.ask(WEB, push(plain_release("b")));
+    fixture.submit(WEB, push(plain_release("b")));
     report_stuck(&mut fixture);
-    fixture.ask(WEB, ABORT);
-    fixture.ask(WEB, Request::BreakSlot { host: h(1) });
+    fixture.submit(WEB, ABORT);
+    fixture.submit(WEB, Request::BreakSlot { host: h(1) });
     assert_advised(&fixture, "host_failed", &Remedy::Restart(name(WEB)));
-    fixture.ask(WEB, Request::Restart);
+    fixture.submit(WEB, Request::Restart);
     assert_eq!(fixture.harness.holds, []);
 }
 
@@ -88,9 +88,9 @@ fn stuck_host_that_has_lost_its_slot_still_has_a_hold() {
 fn stuck_host_declining_a_takeover_stays_out() {
     let mut fixture = Fixture::new();
     fixture.hanging_action = "h1 a";
-    fixture.ask(WEB, Request::Restart);
+    fixture.submit(WEB, Request::Restart);
     report_stuck(&mut fixture);
-    fixture.ask(WEB, Request::Restart);
+    fixture.submit(WEB, Request::Restart);
     let fence = fixture.harness.fleet.hosts[&h(1)].services[&name(WEB)].change.as_ref().unwrap().fence;
     fixture.report(1, Report::Abandoned { fence, reason: "asked to go back".into() });
     assert_eq!(fixture.harness.fleet.hosts[&h(1)].services[&name(WEB)].availability, Availability::Out);
@@ -100,14 +100,14 @@ fn stuck_host_declining_a_takeover_stays_out() {
 fn host_stuck_after_its_turn_advises_a_restart() {
     let mut fixture = Fixture::new();
     fixture.hanging_action = "h1 a";
-    fixture.ask(WEB, Request::Restart);
-    fixture.ask(WEB, Request::Pause);
+    fixture.submit(WEB, Request::Restart);
+    fixture.submit(WEB, Request::Pause);
     fixture.hanging_action = "";
-    fixture.ask(WEB, Request::Drain { host: h(1) });
+    fixture.submit(WEB, Request::Drain { host: h(1) });
     fixture.hanging_action = "h1 a";
-    fixture.ask(WEB, Request::Admit { host: h(1) });
+    fixture.submit(WEB, Request::Admit { host: h(1) });
     report_stuck(&mut fixture);
-    fixture.ask(WEB, Request::Resume);
+    fixture.submit(WEB, Request::Resume);
     assert_advised(&fixture, "host_stuck", &Remedy::Restart(name(WEB)));
 }
 
@@ -115,13 +115,13 @@ fn host_stuck_after_its_turn_advises_a_restart() {
 fn takeover_needs_no_budget_after_a_silence() {
     let mut fixture = Fixture::new();
     fixture.hanging_action = "h1 a";
-    fixture.ask(WEB, Request::Restart);
+    fixture.submit(WEB, Request::Restart);
     report_stuck(&mut fixture);
-    fixture.harness.apply(Act::Silent { host: h(1) });
-    // The host has no time to begin before the other one falls silent.
+    fixture.harness.apply(Mutation::MarkSilent { host: h(1) });
+    // Keep h1 from beginning its new change before h2 is marked silent.
     fixture.harness.silent.insert(h(1));
-    fixture.ask(WEB, Request::Restart);
-    fixture.harness.apply(Act::Silent { host: h(2) });
+    fixture.submit(WEB, Request::Restart);
+    fixture.harness.apply(Mutation::MarkSilent { host: h(2) });
     let change = fixture.harness.fleet.hosts[&h(1)].services[&name(WEB)].change.as_ref();
     assert_eq!(change.map(|change| change.phase), Some(PhaseKind::Granted));
 }
@@ -130,22 +130,22 @@ fn takeover_needs_no_budget_after_a_silence() {
 fn downtime_blocked_by_later_partner_advises_an_abort() {
     let mut fixture = Fixture::partners();
     fixture.hanging_action = "h2 stops";
-    fixture.ask(WEB, push_with(schema(1, 0), &[], true));
-    fixture.ask(WORKER, set_policy(|it| it.downtime = true));
+    fixture.submit(WEB, push_with(schema_release(1, 0), &[], true));
+    fixture.submit(WORKER, set_policy(|it| it.downtime = true));
     fixture.hanging_action = "";
     fixture.run();
-    fixture.ask(WORKER, push(schema(2, 2)));
+    fixture.submit(WORKER, push(schema_release(2, 2)));
     assert_advised(&fixture, "old_release_runs", &Remedy::Abort(name(WEB)));
 }
 
 #[test]
 fn retry_covers_a_partner_that_has_rolled_back_alone() {
     let mut fixture = Fixture::partners();
-    fixture.ask(WORKER, push(schema(1, 0)));
+    fixture.submit(WORKER, push(schema_release(1, 0)));
     fixture.failing_action = "h1 bin/migrate";
-    fixture.ask(WEB, push_with(schema(2, 1), &[WORKER], true));
+    fixture.submit(WEB, push_with(schema_release(2, 1), &[WORKER], true));
     fixture.failing_action = "";
-    fixture.ask(WEB, Request::RetryMigration { release: schema(2, 1).id });
+    fixture.submit(WEB, Request::RetryMigration { release: schema_release(2, 1).id });
     assert_eq!([WEB, WORKER].map(|service| fixture.phase(service)), ["completed"; 2]);
 }
 
@@ -154,7 +154,7 @@ fn refusal_from_partner_advises_stopping_both_services() {
     let mut fixture = Fixture::partners();
     fixture.enrol(1, WEB, true);
     fixture.failing_action = "h1 bin/migrate";
-    fixture.ask(WEB, push_with(schema(1, 1), &[WORKER], true));
+    fixture.submit(WEB, push_with(schema_release(1, 1), &[WORKER], true));
     let Refusal::BelowFloor { restore: Some(restore), .. } = fixture.expect_refusal(WORKER, ABORT) else {
         panic!("no restore is advised")
     };
@@ -165,23 +165,23 @@ fn refusal_from_partner_advises_stopping_both_services() {
 #[test]
 fn contract_without_backup_host_advises_a_push() {
     let mut fixture = Fixture::partners();
-    fixture.ask(WORKER, push(contract_release("m1")));
-    fixture.ask(WEB, push(contract_release("m1")));
+    fixture.submit(WORKER, push(contract_release("m1")));
+    fixture.submit(WEB, push(contract_release("m1")));
     fixture.enrol(1, WEB, true);
-    fixture.ask(WORKER, Request::Contract);
+    fixture.submit(WORKER, Request::Contract);
     assert_advised(&fixture, "no_backup_host", &Remedy::PushFix(vec![name(WEB)]));
-    assert!(fixture.ask(WEB, push(contract_release("b"))).contains("h1 b"));
-    assert!(fixture.ask(WEB, Request::Contract).contains("h1 bin/contract"));
+    assert!(fixture.submit(WEB, push(contract_release("b"))).contains("h1 b"));
+    assert!(fixture.submit(WEB, Request::Contract).contains("h1 bin/contract"));
 }
 
 #[test]
 fn failed_host_on_an_old_release_advises_an_abort() {
     let mut fixture = Fixture::new();
-    fixture.ask(WEB, Request::Exclude { host: h(1) });
-    fixture.ask(WEB, push(schema(1, 0)));
-    fixture.ask(WEB, push(schema(2, 1)));
+    fixture.submit(WEB, Request::Exclude { host: h(1) });
+    fixture.submit(WEB, push(schema_release(1, 0)));
+    fixture.submit(WEB, push(schema_release(2, 1)));
     fixture.failing_action = "h1 m1";
-    fixture.ask(WEB, Request::Include { host: h(1) });
+    fixture.submit(WEB, Request::Include { host: h(1) });
     fixture.assert_held("host_failed");
     assert_advised(&fixture, "old_release_runs", &Remedy::Abort(name(WEB)));
 }
@@ -190,26 +190,26 @@ fn failed_host_on_an_old_release_advises_an_abort() {
 fn paused_joint_migration_asks_for_one_retry() {
     let mut fixture = Fixture::partners();
     for service in [WEB, WORKER] {
-        fixture.ask(service, set_policy(|it| it.on_failure = OnFailure::Pause));
+        fixture.submit(service, set_policy(|it| it.on_failure = OnFailure::Pause));
     }
     fixture.failing_action = "h1 bin/migrate";
-    fixture.ask(WEB, push_with(schema(1, 0), &[WORKER], true));
-    assert_advised(&fixture, "halted", &Remedy::RetryMigration(schema(1, 0).id, name(WEB)));
+    fixture.submit(WEB, push_with(schema_release(1, 0), &[WORKER], true));
+    assert_advised(&fixture, "halted", &Remedy::RetryMigration(schema_release(1, 0).id, name(WEB)));
     fixture.failing_action = "";
-    fixture.ask(WEB, Request::RetryMigration { release: schema(1, 0).id });
+    fixture.submit(WEB, Request::RetryMigration { release: schema_release(1, 0).id });
     assert_eq!([WEB, WORKER].map(|service| fixture.phase(service)), ["completed"; 2]);
 }
 
 #[test]
 fn slot_held_by_a_stuck_host_advises_an_abort() {
     let mut fixture = Fixture::new();
-    fixture.ask(WEB, Request::Exclude { host: h(2) });
-    fixture.ask(WEB, push(schema(1, 0)));
+    fixture.submit(WEB, Request::Exclude { host: h(2) });
+    fixture.submit(WEB, push(schema_release(1, 0)));
     fixture.hanging_action = "h1 m1";
-    fixture.ask(WEB, Request::Restart);
+    fixture.submit(WEB, Request::Restart);
     report_stuck(&mut fixture);
-    fixture.ask(WEB, push(schema(2, 1)));
-    fixture.ask(WEB, Request::Include { host: h(2) });
+    fixture.submit(WEB, push(schema_release(2, 1)));
+    fixture.submit(WEB, Request::Include { host: h(2) });
     assert_advised(&fixture, "old_release_runs", &Remedy::Abort(name(WEB)));
 }
 
@@ -218,7 +218,7 @@ fn only_serving_host_waits_for_a_starting_joiner() {
     let mut fixture = Fixture::new();
     fixture.hanging_action = "h4 a";
     fixture.enrol(4, WORKER, false);
-    assert_eq!(fixture.ask(WORKER, push(plain_release("b"))), "");
+    assert_eq!(fixture.submit(WORKER, push(plain_release("b"))), "");
     fixture.hanging_action = "";
     assert_eq!(fixture.run(), "h4 a, h3 b, h4 b");
 }

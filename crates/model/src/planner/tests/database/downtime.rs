@@ -3,22 +3,28 @@
 use super::*;
 
 #[test]
-fn policy_key_applies_only_when_a_migration_runs() {
+fn downtime_policy_applies_only_when_a_migration_runs() {
     let mut fixture = Fixture::new();
-    fixture.ask(WEB, set_policy(|it| it.downtime = true));
-    assert_eq!(fixture.ask(WEB, push(plain_release("m"))), "h1 stops, h2 stops, h1 bin/migrate, h1 m, h2 m");
-    assert_eq!(fixture.ask(WEB, Request::Restart), "h1 m, h2 m");
-    assert_eq!(fixture.ask(WEB, push(plain_release("b"))), "h1 b, h2 b");
-    assert_eq!(fixture.ask(WEB, Request::Rollback), "h1 m, h2 m");
-    assert_eq!(fixture.ask(WEB, push_with(plain_release("c"), &[], true)), "h1 stops, h2 stops, h1 c, h2 c");
+    fixture.submit(WEB, set_policy(|it| it.downtime = true));
+    assert_eq!(
+        fixture.submit(WEB, push(plain_release("m"))),
+        "h1 stops, h2 stops, h1 bin/migrate, h1 m, h2 m"
+    );
+    assert_eq!(fixture.submit(WEB, Request::Restart), "h1 m, h2 m");
+    assert_eq!(fixture.submit(WEB, push(plain_release("b"))), "h1 b, h2 b");
+    assert_eq!(fixture.submit(WEB, Request::Rollback), "h1 m, h2 m");
+    assert_eq!(
+        fixture.submit(WEB, push_with(plain_release("c"), &[], true)),
+        "h1 stops, h2 stops, h1 c, h2 c"
+    );
 }
 
 #[test]
 fn silent_host_holds_downtime_before_any_stop() {
     let mut fixture = Fixture::new();
     fixture.silence(2);
-    fixture.ask(WEB, Request::Exclude { host: h(2) });
-    assert_eq!(fixture.ask(WEB, push_with(plain_release("m"), &[], true)), "");
+    fixture.submit(WEB, Request::Exclude { host: h(2) });
+    assert_eq!(fixture.submit(WEB, push_with(plain_release("m"), &[], true)), "");
     fixture.assert_held("old_release_runs");
     fixture.harness.silent.clear();
     assert_eq!(fixture.run(), "h1 stops, h2 stops, h1 bin/migrate, h1 m");
@@ -29,14 +35,14 @@ fn failed_downtime_without_schema_needs_manual_rollback() {
     let mut fixture = Fixture::new();
     fixture.failing_action = "h1 bin/migrate";
     assert_eq!(
-        fixture.ask(WEB, push_with(plain_release("m"), &[], true)),
+        fixture.submit(WEB, push_with(plain_release("m"), &[], true)),
         "h1 stops, h2 stops, h1 bin/migrate"
     );
     assert_eq!(fixture.phase(WEB), "halted");
     assert_eq!(fixture.enrol(4, WEB, false), "");
     fixture.failing_action = "h1 fix";
-    assert_eq!(fixture.ask(WEB, push(plain_release("fix"))), "h1 fix");
-    assert_eq!(fixture.ask(WEB, ABORT), "h1 a, h2 a, h4 a");
+    assert_eq!(fixture.submit(WEB, push(plain_release("fix"))), "h1 fix");
+    assert_eq!(fixture.submit(WEB, ABORT), "h1 a, h2 a, h4 a");
 }
 
 #[test]
@@ -44,42 +50,45 @@ fn automatic_rollback_needs_a_tolerant_schema() {
     let mut fixture = Fixture::new();
     fixture.failing_action = "h1 bin/migrate";
     assert_eq!(
-        fixture.ask(WEB, push_with(schema(1, 0), &[], true)),
+        fixture.submit(WEB, push_with(schema_release(1, 0), &[], true)),
         "h1 stops, h2 stops, h1 bin/migrate, h1 a, h2 a"
     );
-    fixture.ask(WEB, push_with(schema(2, 2), &[], true));
-    assert_eq!(fixture.expect_refusal(WEB, ABORT).word(), "below floor");
-    fixture.ask(WEB, Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false });
-    assert_eq!(fixture.ask(WEB, ABORT), "h1 a, h2 a");
+    fixture.submit(WEB, push_with(schema_release(2, 2), &[], true));
+    assert_eq!(fixture.expect_refusal(WEB, ABORT).label(), "below floor");
+    fixture.submit(WEB, Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false });
+    assert_eq!(fixture.submit(WEB, ABORT), "h1 a, h2 a");
 }
 
 #[test]
 fn abort_is_refused_while_the_migration_runs() {
     let mut fixture = Fixture::new();
     fixture.hanging_action = "h1 bin/migrate";
-    fixture.ask(WEB, push_with(schema(1, 0), &[], true));
+    fixture.submit(WEB, push_with(schema_release(1, 0), &[], true));
     for request in [ABORT, Request::Abort { leave: true }, Request::Rollback] {
-        assert_eq!(fixture.expect_refusal(WEB, request).word(), "busy");
+        assert_eq!(fixture.expect_refusal(WEB, request).label(), "busy");
     }
 }
 
 #[test]
-fn preview_shows_the_downtime_or_what_holds_it() {
+fn preview_shows_the_downtime_or_its_holds() {
     let mut fixture = Fixture::new();
-    assert_eq!(fixture.preview(&schema(1, 1), &[], false).unwrap_err().word(), "not tolerated");
-    let ahead = fixture.preview(&schema(1, 1), &[], true).unwrap().remove(0).ahead;
-    assert_eq!((ahead.downtime, ahead.waves.len(), ahead.end), (true, 2, End::Over(Outcome::Completed)));
+    assert_eq!(fixture.preview(&schema_release(1, 1), &[], false).unwrap_err().label(), "not tolerated");
+    let forecast = fixture.preview(&schema_release(1, 1), &[], true).unwrap().remove(0).forecast;
+    assert_eq!(
+        (forecast.downtime, forecast.waves.len(), forecast.end),
+        (true, 2, End::Finished(Outcome::Completed))
+    );
     fixture.silence(2);
-    let held = fixture.preview(&schema(1, 1), &[], true).unwrap().remove(0);
-    assert_eq!(held.ahead.end, End::Held);
-    assert!(held.holds.iter().any(|(hold, _)| hold.why.name() == "old_release_runs"));
+    let blocked = fixture.preview(&schema_release(1, 1), &[], true).unwrap().remove(0);
+    assert_eq!(blocked.forecast.end, End::Held);
+    assert!(blocked.holds.iter().any(|(hold, _)| hold.why.name() == "old_release_runs"));
 }
 
 #[test]
 fn abort_with_leave_is_refused_after_downtime_migration() {
     let mut fixture = Fixture::new();
     fixture.failing_action = "h1 m";
-    fixture.ask(WEB, push_with(plain_release("m"), &[], true));
+    fixture.submit(WEB, push_with(plain_release("m"), &[], true));
     assert!(
         fixture.expect_refusal(WEB, Request::Abort { leave: true }).to_string().contains("migrated database")
     );
@@ -89,19 +98,19 @@ fn abort_with_leave_is_refused_after_downtime_migration() {
 fn stopped_silent_host_goes_first_in_the_next_push() {
     let mut fixture = Fixture::new();
     fixture.hanging_action = "h1 m";
-    fixture.ask(WEB, push_with(plain_release("m"), &[], true));
-    fixture.ask(WEB, Request::Pause);
+    fixture.submit(WEB, push_with(plain_release("m"), &[], true));
+    fixture.submit(WEB, Request::Pause);
     fixture.hanging_action = "";
-    fixture.ask(WEB, push(plain_release("b")));
+    fixture.submit(WEB, push(plain_release("b")));
     fixture.silence(2);
-    assert_eq!(fixture.ask(WEB, Request::Resume), "");
+    assert_eq!(fixture.submit(WEB, Request::Resume), "");
     fixture.assert_held("budget_spent");
     fixture.harness.silent.clear();
     let availability = Availability::Out;
-    let cause = Cause::Surroundings;
+    let cause = Cause::Infrastructure;
     fixture.report(
         2,
-        Report::Availability { availability, cause, reason: String::new(), tail: "".into(), of: None },
+        Report::Availability { availability, cause, reason: String::new(), tail: "".into(), release: None },
     );
     assert_eq!(fixture.run(), "h2 b, h1 b");
 }
@@ -109,12 +118,12 @@ fn stopped_silent_host_goes_first_in_the_next_push() {
 #[test]
 fn adoption_during_staging_does_not_start_downtime() {
     let mut fixture = Fixture::new();
-    fixture.harness.ask(&name(WORKER), push_with(plain_release("m"), &[], true));
-    fixture.harness.ask(&name(WORKER), Request::Exclude { host: h(3) });
-    fixture.harness.ask(&name(WORKER), Request::Include { host: h(3) });
+    fixture.harness.submit(&name(WORKER), push_with(plain_release("m"), &[], true));
+    fixture.harness.submit(&name(WORKER), Request::Exclude { host: h(3) });
+    fixture.harness.submit(&name(WORKER), Request::Include { host: h(3) });
     let planned_at = fixture.service(WORKER).changed;
     let steps = vec![Step::Adopt { rollout: fixture.service(WORKER).active.unwrap(), host: h(3) }];
-    let reply = fixture.harness.apply(Act::Plan { service: name(WORKER), planned_at, steps });
+    let reply = fixture.harness.apply(Mutation::Plan { service: name(WORKER), planned_at, steps });
     assert_eq!((reply, fixture.phase(WORKER)), (Reply::Planned(vec![Ok(())]), "staging"));
     assert_eq!(fixture.run(), "h3 stops, h3 bin/migrate, h3 m");
 }
@@ -122,12 +131,12 @@ fn adoption_during_staging_does_not_start_downtime() {
 #[test]
 fn downtime_without_hosts_stops_an_admitted_host() {
     let mut fixture = Fixture::new();
-    fixture.ask(WEB, Request::Drain { host: h(1) });
+    fixture.submit(WEB, Request::Drain { host: h(1) });
     fixture.silence(2);
-    fixture.ask(WEB, push_with(plain_release("m"), &[], true));
+    fixture.submit(WEB, push_with(plain_release("m"), &[], true));
     fixture.report(2, Report::Staged { release: plain_release("m").id });
     assert_eq!((fixture.run().as_str(), fixture.phase(WEB)), ("", "migrating"));
-    fixture.harness.apply(Act::Depart { host: h(2), evidence: Evidence::Terminated });
+    fixture.harness.apply(Mutation::Depart { host: h(2), evidence: Evidence::Terminated });
     fixture.run();
-    assert_eq!(fixture.ask(WEB, Request::Admit { host: h(1) }), "h1 stops, h1 bin/migrate, h1 m");
+    assert_eq!(fixture.submit(WEB, Request::Admit { host: h(1) }), "h1 stops, h1 bin/migrate, h1 m");
 }

@@ -9,14 +9,14 @@ use crate::{
 fn gated(service: &str, at: GatePoint) -> Fixture {
     let mut fixture = Fixture::partners();
     let policy = Policy { gates: vec![approval(at)], ..fixture.service(service).policy.clone() };
-    fixture.ask(service, Request::SetPolicy { policy });
+    fixture.submit(service, Request::SetPolicy { policy });
     fixture
 }
 
 fn approve(fixture: &mut Fixture, service: &str) -> String {
     let request = Request::Approve { rollout: fixture.service(service).active.unwrap(), gate: None };
     assert_eq!(
-        fixture.harness.apply(Act::Ask { service: name(service), by: person("bob"), request }),
+        fixture.harness.apply(Mutation::Request { service: name(service), by: person("bob"), request }),
         Reply::Done
     );
     fixture.run()
@@ -26,7 +26,7 @@ fn approve(fixture: &mut Fixture, service: &str) -> String {
 fn joint_push_waits_for_all_start_gates() {
     let mut fixture = gated(WORKER, GatePoint::Start);
     for release in ["m1", "m2"] {
-        assert_eq!(fixture.ask(WEB, push_with(plain_release(release), &[WORKER], false)), "");
+        assert_eq!(fixture.submit(WEB, push_with(plain_release(release), &[WORKER], false)), "");
     }
     assert_eq!(approve(&mut fixture, WORKER), "h1 bin/migrate, h1 m2, h2 m2, h3 m2");
 }
@@ -34,10 +34,14 @@ fn joint_push_waits_for_all_start_gates() {
 #[test]
 fn joint_push_passes_start_before_wave_gates() {
     let mut fixture = gated(WEB, GatePoint::Wave);
-    fixture.ask(WEB, push(plain_release("b")));
+    fixture.submit(WEB, push(plain_release("b")));
     let by = Operator { rights: Rights::ALL, ..person("olga") };
-    fixture.harness.apply(Act::Ask { service: name(WEB), by, request: Request::Abort { leave: true } });
-    assert_eq!(fixture.ask(WEB, push_with(plain_release("b"), &[WORKER], false)), "");
+    fixture.harness.apply(Mutation::Request {
+        service: name(WEB),
+        by,
+        request: Request::Abort { leave: true },
+    });
+    assert_eq!(fixture.submit(WEB, push_with(plain_release("b"), &[WORKER], false)), "");
     fixture.assert_held("gate_approval");
     for service in [WEB, WORKER] {
         assert!(fixture.service(service).active().unwrap().gating.started, "{service}");
@@ -47,7 +51,7 @@ fn joint_push_passes_start_before_wave_gates() {
 #[test]
 fn joint_push_waits_for_every_done_gate() {
     let mut fixture = gated(WEB, GatePoint::Done);
-    fixture.ask(WEB, push_with(plain_release("b"), &[WORKER], false));
+    fixture.submit(WEB, push_with(plain_release("b"), &[WORKER], false));
     fixture.assert_held("gate_approval");
     approve(&mut fixture, WEB);
     assert_eq!(fixture.phase(WORKER), "completed");
@@ -56,10 +60,10 @@ fn joint_push_waits_for_every_done_gate() {
 #[test]
 fn downtime_checks_wave_gates_first_and_ignores_freeze() {
     let mut fixture = gated(WEB, GatePoint::Wave);
-    assert_eq!(fixture.ask(WEB, push_with(plain_release("m1"), &[WORKER], true)), "");
+    assert_eq!(fixture.submit(WEB, push_with(plain_release("m1"), &[WORKER], true)), "");
     fixture.hanging_action = "h1 bin/migrate";
     approve(&mut fixture, WEB);
-    fixture.harness.apply(Act::Freeze { by: person("olga") });
+    fixture.harness.apply(Mutation::Freeze { by: person("olga") });
     fixture.end_task(MigrationEnd::Succeeded);
     assert_eq!(fixture.run(), "h1 m1, h2 m1, h3 m1");
     fixture.assert_held("frozen");
@@ -68,8 +72,8 @@ fn downtime_checks_wave_gates_first_and_ignores_freeze() {
 #[test]
 fn deployer_cannot_bypass_alarms_with_database_options() {
     let mut fixture = Fixture::new();
-    fixture.ask(WEB, set_policy(|it| it.alarms = vec![alarm("up", AlarmAction::Halt)]));
-    assert_eq!(fixture.expect_refusal(WEB, push_with(plain_release("b"), &[], true)).word(), "not allowed");
+    fixture.submit(WEB, set_policy(|it| it.alarms = vec![alarm("up", AlarmAction::Halt)]));
+    assert_eq!(fixture.expect_refusal(WEB, push_with(plain_release("b"), &[], true)).label(), "not allowed");
     let policy = Some(Policy { schema_of: Some(name(WEB)), ..Policy::default() });
     let request = Request::Push {
         release: plain_release("m1"),
@@ -77,59 +81,59 @@ fn deployer_cannot_bypass_alarms_with_database_options() {
         provenance: Default::default(),
         options: Default::default(),
     };
-    assert_eq!(fixture.expect_refusal(WORKER, request).word(), "not allowed");
+    assert_eq!(fixture.expect_refusal(WORKER, request).label(), "not allowed");
 }
 
 #[test]
 fn freeze_holds_the_contract() {
     let mut fixture = Fixture::new();
-    fixture.ask(WEB, push(contract_release("m1")));
-    fixture.harness.apply(Act::Freeze { by: person("olga") });
-    assert_eq!(fixture.ask(WEB, Request::Contract), "");
+    fixture.submit(WEB, push(contract_release("m1")));
+    fixture.harness.apply(Mutation::Freeze { by: person("olga") });
+    assert_eq!(fixture.submit(WEB, Request::Contract), "");
     fixture.assert_held("frozen");
-    fixture.harness.apply(Act::Thaw { by: person("olga") });
+    fixture.harness.apply(Mutation::Thaw { by: person("olga") });
     assert_eq!(fixture.run(), "h1 bin/contract");
 }
 
 #[test]
 fn new_host_does_not_let_a_push_bypass_a_freeze() {
     let mut fixture = Fixture::new();
-    fixture.ask(WEB, set_policy(|it| it.gates = vec![approval(GatePoint::Done)]));
-    fixture.ask(WEB, push_with(plain_release("m1"), &[], true));
-    fixture.harness.apply(Act::Freeze { by: person("olga") });
+    fixture.submit(WEB, set_policy(|it| it.gates = vec![approval(GatePoint::Done)]));
+    fixture.submit(WEB, push_with(plain_release("m1"), &[], true));
+    fixture.harness.apply(Mutation::Freeze { by: person("olga") });
     fixture.hanging_action = "h4 m1";
     fixture.enrol(4, WEB, false);
-    assert_eq!(fixture.ask(WEB, push(plain_release("m2"))), "");
+    assert_eq!(fixture.submit(WEB, push(plain_release("m2"))), "");
     assert!(fixture.service(WEB).next.is_some());
 }
 
 #[test]
 fn held_restart_does_not_block_a_joiners_migration() {
     let mut fixture = Fixture::new();
-    fixture.ask(WEB, set_policy(|it| it.migrate = crate::policy::MigratePer::Host));
-    fixture.ask(WEB, push(plain_release("m1")));
-    fixture.harness.ask(&name(WEB), Request::Restart);
-    for act in plan(&fixture.harness.fleet, &fixture.harness.sightings, fixture.harness.now).acts {
-        fixture.harness.apply(act);
+    fixture.submit(WEB, set_policy(|it| it.migrate = crate::policy::MigratePer::Host));
+    fixture.submit(WEB, push(plain_release("m1")));
+    fixture.harness.submit(&name(WEB), Request::Restart);
+    for mutation in plan(&fixture.harness.fleet, &fixture.harness.sightings, fixture.harness.now).mutations {
+        fixture.harness.apply(mutation);
     }
-    fixture.harness.apply(Act::Freeze { by: person("olga") });
+    fixture.harness.apply(Mutation::Freeze { by: person("olga") });
     assert_eq!(fixture.enrol(4, WEB, false), "h4 bin/migrate, h4 m1");
     let restart = fixture.service(WEB).active().unwrap();
-    assert_eq!((restart.phase.word(), restart.waves, restart.gating.started), ("rolling", 0, false));
+    assert_eq!((restart.phase.label(), restart.waves, restart.gating.started), ("rolling", 0, false));
 }
 
 #[test]
-fn push_does_not_replace_a_migrating_shared_downtime() {
+fn push_does_not_replace_a_rollout_during_shared_downtime() {
     let mut fixture = Fixture::new();
     fixture.enrol(4, "wiki", false);
     let gates = vec![approval(GatePoint::Done)];
-    fixture.ask("wiki", set_policy(|it| (it.schema_of, it.gates) = (Some(name(WEB)), gates)));
+    fixture.submit("wiki", set_policy(|it| (it.schema_of, it.gates) = (Some(name(WEB)), gates)));
     fixture.hanging_action = "h1 stops";
     // `wiki` joins the downtime after its start, and has no host to stop.
     let request = push_with(plain_release("m1"), &[], true);
-    fixture.ask(WEB, request.clone());
+    fixture.submit(WEB, request.clone());
     assert!(fixture.expect_refusal("wiki", request.clone()).is_denial());
-    fixture.harness.apply(Act::Ask {
+    fixture.harness.apply(Mutation::Request {
         service: name("wiki"),
         by: Operator { rights: Rights::ALL, ..person("olga") },
         request,
@@ -138,16 +142,16 @@ fn push_does_not_replace_a_migrating_shared_downtime() {
     fixture.hanging_action = "h1 bin/migrate";
     fixture.run();
     assert!(fixture.service(WEB).migration_lock.is_some());
-    assert_eq!(fixture.ask("wiki", push(plain_release("b"))), "");
+    assert_eq!(fixture.submit("wiki", push(plain_release("b"))), "");
 }
 
 #[test]
 fn partners_agree_on_the_gates_of_a_shared_downtime() {
     let mut fixture = Fixture::partners();
     fixture.hanging_action = "h1 stops";
-    fixture.ask(WEB, push_with(plain_release("m1"), &[], true));
-    fixture.harness.ask(&name(WORKER), push_with(plain_release("m1"), &[], true));
-    fixture.harness.apply(Act::Freeze { by: person("olga") });
+    fixture.submit(WEB, push_with(plain_release("m1"), &[], true));
+    fixture.harness.submit(&name(WORKER), push_with(plain_release("m1"), &[], true));
+    fixture.harness.apply(Mutation::Freeze { by: person("olga") });
     let rollout = fixture.service(WORKER).active().unwrap();
     for (name, service) in &fixture.harness.fleet.services {
         let conditions = fixture.harness.fleet.view(name, service).conditions(rollout, Advance::Start);
@@ -182,35 +186,35 @@ fn deployer_cannot_alter_a_gated_service_via_partner() {
 fn freeze_holds_the_fix_of_a_failed_downtime() {
     let mut fixture = Fixture::new();
     fixture.failing_action = "h1 bin/migrate";
-    fixture.ask(WEB, push_with(plain_release("m1"), &[], true));
+    fixture.submit(WEB, push_with(plain_release("m1"), &[], true));
     fixture.failing_action = "";
-    fixture.harness.apply(Act::Freeze { by: person("olga") });
-    assert_eq!(fixture.ask(WEB, push(plain_release("m2"))), "");
+    fixture.harness.apply(Mutation::Freeze { by: person("olga") });
+    assert_eq!(fixture.submit(WEB, push(plain_release("m2"))), "");
     fixture.assert_held("frozen");
     let open = Request::OpenGate { rollout: fixture.service(WEB).next.unwrap(), gate: "freeze".into() };
-    assert_eq!(fixture.ask(WEB, open), "h1 bin/migrate, h1 m2, h2 m2");
+    assert_eq!(fixture.submit(WEB, open), "h1 bin/migrate, h1 m2, h2 m2");
 }
 
 #[test]
-fn earlier_release_replaces_a_frozen_backed_up_push() {
+fn earlier_release_replaces_a_push_frozen_after_its_backup() {
     let mut fixture = Fixture::new();
     fixture.enrol(1, WEB, true);
     fixture.hanging_action = "h1 before_migrate";
-    fixture.ask(WEB, push(plain_release("m1")));
-    fixture.harness.apply(Act::Freeze { by: person("olga") });
+    fixture.submit(WEB, push(plain_release("m1")));
+    fixture.harness.apply(Mutation::Freeze { by: person("olga") });
     fixture.hanging_action = "";
     fixture.run();
     fixture.assert_held("frozen");
-    assert_eq!(fixture.ask(WEB, push(plain_release("a"))), "");
+    assert_eq!(fixture.submit(WEB, push(plain_release("a"))), "");
     assert_eq!(fixture.service(WEB).active, None);
 }
 
 #[test]
 fn held_contract_also_reports_its_other_obstacles() {
     let mut fixture = Fixture::partners();
-    fixture.ask(WEB, push(contract_release("m1")));
-    fixture.harness.apply(Act::Freeze { by: person("olga") });
-    fixture.ask(WEB, Request::Contract);
+    fixture.submit(WEB, push(contract_release("m1")));
+    fixture.harness.apply(Mutation::Freeze { by: person("olga") });
+    fixture.submit(WEB, Request::Contract);
     fixture.assert_held("frozen");
     fixture.assert_held("old_release_runs");
 }

@@ -8,7 +8,7 @@ fn joint_push_migrates_once_and_rolls_in_order() {
     let mut fixture = Fixture::new();
     fixture.hanging_action = "h2 m";
     assert_eq!(
-        fixture.ask(WORKER, push_with(plain_release("m"), &[WEB], false)),
+        fixture.submit(WORKER, push_with(plain_release("m"), &[WEB], false)),
         "h3 bin/migrate, h3 m, h1 m"
     );
     assert_eq!(fixture.phase(WORKER), "rolling");
@@ -23,7 +23,7 @@ fn failure_rolls_all_back_and_quarantines_in_one_service() {
     let mut fixture = Fixture::new();
     fixture.failing_action = "h3 b";
     assert_eq!(
-        fixture.ask(WEB, push_with(plain_release("b"), &[WORKER], false)),
+        fixture.submit(WEB, push_with(plain_release("b"), &[WORKER], false)),
         "h1 b, h2 b, h3 b, h1 a, h2 a"
     );
     assert_eq!([fixture.phase(WEB), fixture.phase(WORKER)], ["rolled back"; 2]);
@@ -35,12 +35,12 @@ fn joint_push_halts_if_the_floor_forbids_rollback() {
     let mut fixture = Fixture::new();
     fixture.failing_action = "h3 m1";
     assert_eq!(
-        fixture.ask(WEB, push_with(schema(1, 1), &[WORKER], true)),
+        fixture.submit(WEB, push_with(schema_release(1, 1), &[WORKER], true)),
         "h1 stops, h2 stops, h3 stops, h1 bin/migrate, h1 m1, h2 m1, h3 m1"
     );
     assert_eq!([fixture.phase(WEB), fixture.phase(WORKER)], ["rolling", "halted"]);
     assert_eq!(
-        fixture.ask(WEB, push_with(contract_release("fix"), &[WORKER], false)),
+        fixture.submit(WEB, push_with(contract_release("fix"), &[WORKER], false)),
         "h1 fix, h2 fix, h3 fix"
     );
 }
@@ -48,8 +48,11 @@ fn joint_push_halts_if_the_floor_forbids_rollback() {
 #[test]
 fn joint_push_is_accepted_for_all_services_or_none() {
     let mut fixture = Fixture::new();
-    for (other, word) in [(WEB, "not now"), ("nothing", "unknown service")] {
-        assert_eq!(fixture.expect_refusal(WEB, push_with(plain_release("m"), &[other], false)).word(), word);
+    for (other, label) in [(WEB, "not now"), ("nothing", "unknown service")] {
+        assert_eq!(
+            fixture.expect_refusal(WEB, push_with(plain_release("m"), &[other], false)).label(),
+            label
+        );
     }
 }
 
@@ -58,9 +61,9 @@ fn resume_and_abort_apply_to_all() {
     let mut fixture = Fixture::new();
     fixture.enrol(3, WORKER, true);
     fixture.failing_action = "h3 before_migrate";
-    fixture.ask(WEB, push_with(plain_release("m"), &[WORKER], false));
-    assert_eq!(fixture.ask(WEB, Request::Resume), "h3 before_migrate");
-    fixture.ask(WEB, ABORT);
+    fixture.submit(WEB, push_with(plain_release("m"), &[WORKER], false));
+    assert_eq!(fixture.submit(WEB, Request::Resume), "h3 before_migrate");
+    fixture.submit(WEB, ABORT);
     assert_eq!([fixture.phase(WEB), fixture.phase(WORKER)], ["aborted"; 2]);
 }
 
@@ -68,8 +71,8 @@ fn resume_and_abort_apply_to_all() {
 fn single_push_queues_behind_a_joint_push() {
     let mut fixture = Fixture::new();
     fixture.hanging_action = "h3 b";
-    fixture.ask(WEB, push_with(plain_release("b"), &[WORKER], false));
-    assert_eq!(fixture.ask(WEB, push(plain_release("c"))), "");
+    fixture.submit(WEB, push_with(plain_release("b"), &[WORKER], false));
+    assert_eq!(fixture.submit(WEB, push(plain_release("c"))), "");
     fixture.hanging_action = "";
     assert_eq!(fixture.run(), "h3 b, h1 c, h2 c");
 }
@@ -78,9 +81,9 @@ fn single_push_queues_behind_a_joint_push() {
 fn rollback_overtakes_a_frozen_joint_push() {
     let mut fixture = Fixture::new();
     fixture.hanging_action = "h3 b";
-    fixture.ask(WEB, push_with(plain_release("b"), &[WORKER], false));
-    assert_eq!(fixture.ask(WEB, push(plain_release("a"))), "");
-    fixture.harness.apply(Act::Freeze { by: Operator::new("olga", "an incident") });
+    fixture.submit(WEB, push_with(plain_release("b"), &[WORKER], false));
+    assert_eq!(fixture.submit(WEB, push(plain_release("a"))), "");
+    fixture.harness.apply(Mutation::Freeze { by: Operator::new("olga", "an incident") });
     assert_eq!(fixture.run(), "h1 a, h2 a");
     assert_eq!(fixture.phase(WEB), "completed");
     assert!(fixture.service(WORKER).active().unwrap().is_undo());
@@ -92,10 +95,13 @@ fn each_preview_has_its_own_waves_and_shared_migration() {
     fixture.enrol(3, WORKER, true);
     for downtime in [false, true] {
         let previews = fixture.preview(&plain_release("m"), &[WORKER], downtime).unwrap();
-        assert_eq!(previews.iter().map(|it| it.ahead.waves.len()).collect::<Vec<_>>(), [2, 1]);
-        for Preview { ahead, holds, .. } in previews {
-            assert_eq!((ahead.downtime, ahead.end, holds), (downtime, End::Over(Outcome::Completed), vec![]));
-            assert!(matches!(ahead.migration, MigrationAhead::Runs { hosts, .. } if hosts == [h(3)]));
+        assert_eq!(previews.iter().map(|it| it.forecast.waves.len()).collect::<Vec<_>>(), [2, 1]);
+        for Preview { forecast, holds, .. } in previews {
+            assert_eq!(
+                (forecast.downtime, forecast.end, holds),
+                (downtime, End::Finished(Outcome::Completed), vec![])
+            );
+            assert!(matches!(forecast.migration, MigrationForecast::Runs { hosts, .. } if hosts == [h(3)]));
         }
     }
 }
@@ -110,9 +116,12 @@ fn deployer_cannot_bypass_alarms_via_a_partner() {
         (Fixture::new(), push_with(plain_release("m"), &[WEB], false)),
         (Fixture::partners(), Request::Push { release: plain_release("b"), policy, provenance, options }),
     ] {
-        fixture.ask(WEB, set_policy(|it| it.alarms.clone_from(&alarms)));
-        let reply =
-            fixture.harness.apply(Act::Ask { service: name(WORKER), by: Operator::default(), request });
+        fixture.submit(WEB, set_policy(|it| it.alarms.clone_from(&alarms)));
+        let reply = fixture.harness.apply(Mutation::Request {
+            service: name(WORKER),
+            by: Operator::default(),
+            request,
+        });
         assert!(
             matches!(reply, Reply::Refused(Refusal::Rejected(Rejection::OperatorRequired { .. }))),
             "{reply:?}"
@@ -124,9 +133,9 @@ fn deployer_cannot_bypass_alarms_via_a_partner() {
 fn newer_joint_push_supersedes_without_rollback() {
     let mut fixture = Fixture::new();
     fixture.hanging_action = "h1 b";
-    fixture.ask(WEB, push_with(plain_release("b"), &[WORKER], false));
+    fixture.submit(WEB, push_with(plain_release("b"), &[WORKER], false));
     let older = fixture.service(WEB).active.unwrap();
-    fixture.ask(WEB, push_with(plain_release("c"), &[WORKER], false));
+    fixture.submit(WEB, push_with(plain_release("c"), &[WORKER], false));
     let newer = fixture.service(WEB).active.unwrap();
     for service in [WEB, WORKER] {
         assert_eq!(
@@ -142,10 +151,10 @@ fn newer_joint_push_supersedes_without_rollback() {
 fn joint_push_supersedes_only_once_fully_staged() {
     let mut fixture = Fixture::new();
     fixture.hanging_action = "h1 b";
-    fixture.ask(WEB, push_with(plain_release("b"), &[WORKER], false));
+    fixture.submit(WEB, push_with(plain_release("b"), &[WORKER], false));
     let older = fixture.service(WEB).active;
     fixture.harness.silent.insert(h(3));
-    fixture.ask(WEB, push_with(plain_release("c"), &[WORKER], false));
+    fixture.submit(WEB, push_with(plain_release("c"), &[WORKER], false));
     assert_eq!([WEB, WORKER].map(|it| fixture.service(it).active), [older; 2]);
     fixture.assert_held("other_service");
 }
@@ -155,7 +164,7 @@ fn only_the_newest_joint_push_stays_queued() {
     let mut fixture = Fixture::new();
     fixture.hanging_action = "h1 bin/migrate";
     for release in ["m1", "m2", "m3"] {
-        fixture.ask(WEB, push_with(plain_release(release), &[WORKER], false));
+        fixture.submit(WEB, push_with(plain_release(release), &[WORKER], false));
     }
     fixture.hanging_action = "";
     let log = fixture.run();
@@ -169,10 +178,10 @@ fn only_the_newest_joint_push_stays_queued() {
 fn joint_push_waits_while_one_service_is_busy() {
     let mut fixture = Fixture::partners();
     fixture.hanging_action = "h3 bin/migrate";
-    fixture.ask(WORKER, push(plain_release("m1")));
-    assert_eq!(fixture.ask(WEB, push_with(plain_release("m2"), &[WORKER], false)), "");
-    // A push to one service takes its place in that queue, which ends it in both.
-    fixture.ask(WORKER, push(plain_release("c")));
+    fixture.submit(WORKER, push(plain_release("m1")));
+    assert_eq!(fixture.submit(WEB, push_with(plain_release("m2"), &[WORKER], false)), "");
+    // A push to `worker` alone replaces the joint push in its queue. That supersedes the joint push for `web` too.
+    fixture.submit(WORKER, push(plain_release("c")));
     let last = fixture.service(WEB).rollouts.values().last().unwrap();
     assert!(matches!(last.outcome(), Some(Outcome::Superseded { .. })), "{last:?}");
 }
@@ -180,10 +189,10 @@ fn joint_push_waits_while_one_service_is_busy() {
 #[test]
 fn joint_push_replaces_a_blocked_single_push() {
     let mut fixture = Fixture::partners();
-    fixture.ask(WEB, set_policy(|it| it.downtime = true));
-    fixture.ask(WORKER, set_policy(|it| (it.downtime, it.schema_of) = (true, Some(name(WEB)))));
-    assert_eq!(fixture.ask(WEB, push(plain_release("m"))), "");
-    let log = fixture.ask(WEB, push_with(plain_release("m"), &[WORKER], false));
+    fixture.submit(WEB, set_policy(|it| it.downtime = true));
+    fixture.submit(WORKER, set_policy(|it| (it.downtime, it.schema_of) = (true, Some(name(WEB)))));
+    assert_eq!(fixture.submit(WEB, push(plain_release("m"))), "");
+    let log = fixture.submit(WEB, push_with(plain_release("m"), &[WORKER], false));
     assert!(log.ends_with("h3 m"), "{log}");
 }
 
@@ -192,10 +201,10 @@ fn aborting_a_half_queued_push_spares_the_active_one() {
     let mut fixture = Fixture::new();
     fixture.enrol(4, "cron", false);
     fixture.hanging_action = "h4 b";
-    fixture.ask("cron", push(plain_release("b")));
+    fixture.submit("cron", push(plain_release("b")));
     let first = fixture.service("cron").active;
-    fixture.harness.ask(&name(WEB), push_with(plain_release("c"), &["cron"], false));
-    fixture.ask(WEB, ABORT);
+    fixture.harness.submit(&name(WEB), push_with(plain_release("c"), &["cron"], false));
+    fixture.submit(WEB, ABORT);
     assert_eq!((fixture.service("cron").active, fixture.service("cron").next), (first, None));
 }
 
@@ -205,7 +214,7 @@ fn channel_pushes_to_defined_services_that_follow_it() {
     for (host, service) in [(1, WEB), (2, WEB), (3, WORKER)] {
         let mut enrolment = enrolment(host, service, false);
         enrolment.declares.values_mut().for_each(|it| it.channel = Some("stable".into()));
-        fixture.harness.apply(Act::Enrol(enrolment));
+        fixture.harness.apply(Mutation::Enrol(enrolment));
     }
     let defined = |service| ServiceDefinition {
         name: name(service),
@@ -214,21 +223,29 @@ fn channel_pushes_to_defined_services_that_follow_it() {
         soak: Duration::from_secs(90),
     };
     let definition = Definition { services: [WEB, WORKER, "cron"].map(defined).into(), ..Default::default() };
-    let found = Found::Release {
+    let content = ResolvedContent::Release {
         release: Release { definition: Some(definition.into()), ..plain_release("m") },
         provenance: Default::default(),
     };
-    let follow =
-        Request::Follow(ChannelReading { channel: "stable".into(), before: None, mark: "1".into(), found });
-    assert_eq!(fixture.ask(WORKER, follow.clone()), "h1 bin/migrate, h1 m, h2 m, h3 m");
+    let follow = Request::Follow(ChannelReading {
+        channel: "stable".into(),
+        before: None,
+        fingerprint: "1".into(),
+        content,
+    });
+    assert_eq!(fixture.submit(WORKER, follow.clone()), "h1 bin/migrate, h1 m, h2 m, h3 m");
     assert_eq!(
         fixture.harness.fleet.assignment(&h(1)).services[&name(WEB)].policy.soak,
         Duration::from_secs(90)
     );
-    fixture.ask(WEB, Request::Revert(Revert { also: vec![name(WORKER)], ..Revert::default() }));
-    assert_eq!(fixture.ask(WEB, follow.clone()), "", "the other service's poll must not undo the rollback");
+    fixture.submit(WEB, Request::Revert(Revert { also: vec![name(WORKER)], ..Revert::default() }));
+    assert_eq!(
+        fixture.submit(WEB, follow.clone()),
+        "",
+        "the other service's poll must not undo the rollback"
+    );
     let mut added = enrolment(4, "cron", false);
     added.declares.values_mut().for_each(|it| it.channel = Some("stable".into()));
-    fixture.harness.apply(Act::Enrol(added));
-    assert_eq!(fixture.ask("cron", follow), "", "a new service's poll must not undo the rollback");
+    fixture.harness.apply(Mutation::Enrol(added));
+    assert_eq!(fixture.submit("cron", follow), "", "a new service's poll must not undo the rollback");
 }

@@ -25,7 +25,7 @@ use crate::{
     fleet::*,
     planner::{
         Preview, plan,
-        preview::{End, MigrationAhead, Push, preview_each},
+        preview::{End, MigrationForecast, Push, preview_each},
     },
 };
 
@@ -54,7 +54,7 @@ fn plain_release(id: &str) -> Release {
 }
 
 /// The release `m{generation}`.
-fn schema(generation: u32, tolerates: u32) -> Release {
+fn schema_release(generation: u32, tolerates: u32) -> Release {
     Release {
         schema: Some(Schema { generation, tolerates, contracts: false, ..Default::default() }),
         ..plain_release(&format!("m{generation}"))
@@ -106,7 +106,7 @@ fn enrolment(host: u32, service: &str, backs_up: bool) -> Enrolment {
         zone: None,
         declares: [(name(service), declaration)].into(),
         level: SUPPORTED_LEVEL,
-        obeyed: None,
+        ledger_incarnation: None,
         migrated: Default::default(),
         migrated_before: Default::default(),
         holdings: Default::default(),
@@ -133,26 +133,27 @@ impl Fixture {
             fixture.enrol(host, service, false);
         }
         for service in [WEB, WORKER] {
-            fixture.ask(service, push(plain_release("a")));
+            fixture.submit(service, push(plain_release("a")));
         }
         fixture
     }
 
+    /// Like `new`, but both services share a database.
     fn partners() -> Self {
         let mut fixture = Self::new();
-        fixture.ask(WORKER, set_policy(|it| it.schema_of = Some(name(WEB))));
+        fixture.submit(WORKER, set_policy(|it| it.schema_of = Some(name(WEB))));
         fixture
     }
 
     fn enrol(&mut self, host: u32, service: &str, backs_up: bool) -> String {
-        assert_eq!(self.harness.apply(Act::Enrol(enrolment(host, service, backs_up))), Reply::Done);
+        assert_eq!(self.harness.apply(Mutation::Enrol(enrolment(host, service, backs_up))), Reply::Done);
         self.run()
     }
 
     /// Makes a request that must be accepted, and returns the hosts' resulting actions.
     #[track_caller]
-    fn ask(&mut self, service: &str, request: Request) -> String {
-        let reply = self.harness.ask(&name(service), request);
+    fn submit(&mut self, service: &str, request: Request) -> String {
+        let reply = self.harness.submit(&name(service), request);
         assert!(!matches!(reply, Reply::Refused(_)), "{reply:?}");
         self.run()
     }
@@ -160,7 +161,7 @@ impl Fixture {
     #[track_caller]
     fn expect_refusal(&mut self, service: &str, request: Request) -> Refusal {
         let before = self.harness.fleet.services.clone();
-        let Reply::Refused(refusal) = self.harness.ask(&name(service), request) else {
+        let Reply::Refused(refusal) = self.harness.submit(&name(service), request) else {
             panic!("expected a refusal")
         };
         assert_eq!(self.harness.fleet.services, before);
@@ -169,7 +170,7 @@ impl Fixture {
 
     fn report(&mut self, host: u32, report: Report) {
         assert_eq!(
-            self.harness.apply(Act::Report { host: h(host), service: name(WEB), report }),
+            self.harness.apply(Mutation::Report { host: h(host), service: name(WEB), report }),
             Reply::Done
         );
     }
@@ -195,7 +196,7 @@ impl Fixture {
     /// The phase of the newest rollout that was requested.
     fn phase(&self, service: &str) -> &'static str {
         let service = self.service(service);
-        service.rollouts[&service.default_rollout().unwrap()].phase.word()
+        service.rollouts[&service.default_rollout().unwrap()].phase.label()
     }
 
     #[track_caller]
@@ -226,19 +227,19 @@ impl Fixture {
                 if self.harness.silent.contains(host) {
                     continue;
                 }
-                self.harness.sightings.hear(host, self.harness.now);
+                self.harness.sightings.record_report(host, self.harness.now);
                 self.fetch_secrets(host);
                 for (service, assigned) in self.harness.fleet.assignment(host).services {
                     if let Some(report) = self.next_report(host, &assigned) {
-                        self.harness.apply(Act::Report { host: host.clone(), service, report });
+                        self.harness.apply(Mutation::Report { host: host.clone(), service, report });
                     }
                 }
             }
             self.harness.sightings.observe(&self.harness.fleet, self.harness.now);
             let plan = plan(&self.harness.fleet, &self.harness.sightings, self.harness.now);
             self.harness.holds = plan.holds;
-            for act in plan.acts {
-                self.harness.apply(act);
+            for mutation in plan.mutations {
+                self.harness.apply(mutation);
             }
             if self.harness.fleet.revision == fleet.revision {
                 return std::mem::take(&mut self.log).join(", ");
@@ -247,10 +248,10 @@ impl Fixture {
         panic!("the fleet did not settle: {:?}", self.log);
     }
 
-    /// Whether the work succeeds; `None` while it hangs.
-    fn work(&mut self, line: String) -> Option<bool> {
-        let succeeds = (line != self.hanging_action).then_some(line != self.failing_action)?;
-        self.log.push(line);
+    /// Logs a host's action, and returns whether it succeeds. Returns `None` while it hangs.
+    fn perform(&mut self, action: String) -> Option<bool> {
+        let succeeds = (action != self.hanging_action).then_some(action != self.failing_action)?;
+        self.log.push(action);
         Some(succeeds)
     }
 
@@ -259,7 +260,7 @@ impl Fixture {
             return Some(Report::Staged { release: release.id.clone() });
         }
         if let Some(grant) = &assigned.migrate {
-            let end = match self.work(format!("{host} {}", grant.step.task))? {
+            let end = match self.perform(format!("{host} {}", grant.step.task))? {
                 true => MigrationEnd::Succeeded,
                 false => MigrationEnd::Failed { reason: "exit code 1".into() },
             };
@@ -270,23 +271,25 @@ impl Fixture {
             });
         }
         let Some(grant) = &assigned.change else {
-            let back = Report::Availability {
+            let recovered = Report::Availability {
                 availability: Availability::In,
-                cause: Cause::Surroundings,
+                cause: Cause::Infrastructure,
                 reason: String::new(),
                 tail: "".into(),
-                of: None,
+                release: None,
             };
-            return (assigned.availability == Availability::Unknown).then_some(back);
+            return (assigned.availability == Availability::Unknown).then_some(recovered);
         };
         let fence = grant.fence;
         let to = grant.to.as_ref().map_or("stops", |to| to.id.as_str());
         Some(match grant.phase {
-            from @ PhaseKind::Granted => Report::Moved { fence, from, to: PhaseKind::Draining, reason: None },
+            from @ PhaseKind::Granted => {
+                Report::PhaseChanged { fence, from, to: PhaseKind::Draining, reason: None }
+            }
             PhaseKind::Parked if grant.park => return None,
             PhaseKind::Reverting => Report::Reverted { fence },
             _ if grant.park => Report::Parked { fence },
-            _ if self.work(format!("{host} {to}"))? => Report::Changed { fence },
+            _ if self.perform(format!("{host} {to}"))? => Report::Changed { fence },
             phase => Report::Failed {
                 fence,
                 failure: Failure { phase, cause: Cause::Release, reason: "it exits".into(), tail: "".into() },
@@ -297,7 +300,7 @@ impl Fixture {
     /// Ends the hanging task of `web`.
     fn end_task(&mut self, end: MigrationEnd) {
         let MigrationLock { host, fence, .. } = self.service(WEB).migration_lock.clone().unwrap();
-        self.harness.apply(Act::Report {
+        self.harness.apply(Mutation::Report {
             host,
             service: name(WEB),
             report: Report::MigrationEnded { fence, end, tail: "".into() },

@@ -10,7 +10,7 @@ use crate::{
 
 const OWN_BALANCER: &str = Declaration::OWN_BALANCER;
 
-/// A release with a soak of 15 s. The policy's is 5 s.
+/// A release that defines a soak of 15 s, longer than the policy's 5 s.
 fn long_soak_release(id: &str) -> Release {
     let service = |service| ServiceDefinition {
         name: name(service),
@@ -33,16 +33,16 @@ impl Fixture {
         for host in [1, 2, 4] {
             let mut enrolment = enrolment(host, WEB, false);
             enrolment.declares.values_mut().for_each(|it| it.balancer = Some(balancer.into()));
-            fixture.harness.apply(Act::Enrol(enrolment));
+            fixture.harness.apply(Mutation::Enrol(enrolment));
         }
         fixture.enrol(5, WORKER, false);
         for service in [WEB, WORKER] {
-            fixture.ask(service, set_policy(|it| it.after_canary = AfterCanary::Together));
+            fixture.submit(service, set_policy(|it| it.after_canary = AfterCanary::Together));
         }
         for host in [1, 2, 4] {
             fixture.report(host, Report::Overlap(Overlap { port: Some(81), ..Overlap::default() }));
         }
-        fixture.turns(push_with(long_soak_release("b"), &[WORKER], false));
+        fixture.run_turns(push_with(long_soak_release("b"), &[WORKER], false));
         fixture
     }
 
@@ -56,13 +56,13 @@ impl Fixture {
                     if assigned.change.is_some() {
                         granted.push((host.clone(), service, assigned));
                     } else if let Some(report) = self.next_report(host, &assigned) {
-                        self.harness.apply(Act::Report { host: host.clone(), service, report });
+                        self.harness.apply(Mutation::Report { host: host.clone(), service, report });
                     }
                 }
             }
             self.harness.sightings.observe(&self.harness.fleet, self.harness.now);
-            for act in plan(&self.harness.fleet, &self.harness.sightings, self.harness.now).acts {
-                self.harness.apply(act);
+            for mutation in plan(&self.harness.fleet, &self.harness.sightings, self.harness.now).mutations {
+                self.harness.apply(mutation);
             }
             if self.harness.fleet.revision == before.revision {
                 return granted;
@@ -70,9 +70,9 @@ impl Fixture {
         }
     }
 
-    /// The groups of hosts that change at once, each host with its soak in seconds.
-    fn turns(&mut self, request: Request) -> String {
-        let reply = self.harness.ask(&name(WEB), request);
+    /// Runs a request to its end. Returns the groups of hosts that changed at once, each with its soak in seconds.
+    fn run_turns(&mut self, request: Request) -> String {
+        let reply = self.harness.submit(&name(WEB), request);
         assert!(!matches!(reply, Reply::Refused(_)), "{reply:?}");
         let mut turns = Vec::new();
         loop {
@@ -83,7 +83,11 @@ impl Fixture {
                 for report in
                     [Report::Overlap(warm), Report::Changed { fence: assigned.change.unwrap().fence }]
                 {
-                    self.harness.apply(Act::Report { host: host.clone(), service: service.clone(), report });
+                    self.harness.apply(Mutation::Report {
+                        host: host.clone(),
+                        service: service.clone(),
+                        report,
+                    });
                 }
             }
             if turn.is_empty() {
@@ -98,11 +102,11 @@ impl Fixture {
 fn hosts_change_together_after_canary_and_in_rollback() {
     let mut fixture = Fixture::with_second_ports(OWN_BALANCER);
     assert_eq!(
-        fixture.turns(push_with(long_soak_release("c"), &[WORKER], false)),
+        fixture.run_turns(push_with(long_soak_release("c"), &[WORKER], false)),
         "h1:15, h2:0 h4:0, h3:15, h5:5"
     );
-    assert_eq!(fixture.turns(rollback(false)), "h1:0 h2:0 h4:0, h3:5, h5:5");
-    assert_eq!(fixture.turns(Request::Restart), "h1:15, h2:0 h4:0");
+    assert_eq!(fixture.run_turns(rollback(false)), "h1:0 h2:0 h4:0, h3:5, h5:5");
+    assert_eq!(fixture.run_turns(Request::Restart), "h1:15, h2:0 h4:0");
 }
 
 #[test]
@@ -112,32 +116,32 @@ fn wave_size_limits_a_rollback() {
         policy.after_canary = AfterCanary::Together;
         policy.wave = 2.try_into().ok();
     };
-    fixture.ask(WEB, set_policy(limited));
-    assert_eq!(fixture.turns(rollback(false)), "h1:0 h2:0, h4:0, h3:5, h5:5");
+    fixture.submit(WEB, set_policy(limited));
+    assert_eq!(fixture.run_turns(rollback(false)), "h1:0 h2:0, h4:0, h3:5, h5:5");
 }
 
 #[test]
 fn target_groups_keep_the_soak_of_the_policy() {
     let mut fixture = Fixture::with_second_ports("arn");
     assert_eq!(
-        fixture.turns(push_with(long_soak_release("c"), &[WORKER], false)),
+        fixture.run_turns(push_with(long_soak_release("c"), &[WORKER], false)),
         "h1:15, h2:5 h4:5, h3:15, h5:5"
     );
-    assert_eq!(fixture.turns(rollback(true)), "h1:5 h2:5 h3:0 h4:5, h5:0");
+    assert_eq!(fixture.run_turns(rollback(true)), "h1:5 h2:5 h3:0 h4:5, h5:0");
 }
 
 #[test]
 fn host_without_a_second_port_waits_for_a_slot() {
     let mut fixture = Fixture::with_second_ports(OWN_BALANCER);
     fixture.report(2, Report::Overlap(Overlap::default()));
-    assert_eq!(fixture.turns(push(long_soak_release("c"))), "h1:15, h4:0, h2:5");
+    assert_eq!(fixture.run_turns(push(long_soak_release("c"))), "h1:15, h4:0, h2:5");
 }
 
 #[test]
 fn urgent_rollback_keeps_the_capacity_limit() {
     let mut fixture = Fixture::with_second_ports(OWN_BALANCER);
-    fixture.ask(WEB, set_policy(|_| ()));
-    assert_eq!(fixture.turns(rollback(true)), "h1:0 h3:0, h2:0 h5:0, h4:0");
+    fixture.submit(WEB, set_policy(|_| ()));
+    assert_eq!(fixture.run_turns(rollback(true)), "h1:0 h3:0, h2:0 h5:0, h4:0");
     assert_eq!([WEB, WORKER].map(|service| fixture.phase(service)), ["completed"; 2]);
     let forward = Revert { to: Some(plain_release("b").id), urgent: true, ..Revert::default() };
     assert_eq!(fixture.expect_refusal(WEB, Request::Revert(forward)), Rejection::UrgentPush.into());
@@ -146,34 +150,35 @@ fn urgent_rollback_keeps_the_capacity_limit() {
 #[test]
 fn rollback_in_progress_can_become_urgent() {
     let mut fixture = Fixture::with_second_ports(OWN_BALANCER);
-    fixture.ask(WEB, set_policy(|_| ()));
-    fixture.harness.ask(&name(WEB), rollback(false));
+    fixture.submit(WEB, set_policy(|_| ()));
+    fixture.harness.submit(&name(WEB), rollback(false));
     assert_eq!(fixture.grants()[0].2.policy.soak, Duration::from_secs(5));
-    assert_eq!(fixture.turns(rollback(true)), "h1:0 h3:0, h2:0 h5:0, h4:0");
+    assert_eq!(fixture.run_turns(rollback(true)), "h1:0 h3:0, h2:0 h5:0, h4:0");
 }
 
 #[test]
 fn grant_without_budget_cannot_drain() {
     let mut fixture = Fixture::with_second_ports(OWN_BALANCER);
-    fixture.harness.ask(&name(WEB), rollback(false));
+    fixture.harness.submit(&name(WEB), rollback(false));
     let (host, service, assigned) = fixture.grants().remove(0);
     let fence = assigned.change.unwrap().fence;
-    let report = Report::Moved { fence, from: PhaseKind::Granted, to: PhaseKind::Draining, reason: None };
-    assert!(matches!(fixture.harness.apply(Act::Report { host, service, report }), Reply::Refused(_)));
+    let report =
+        Report::PhaseChanged { fence, from: PhaseKind::Granted, to: PhaseKind::Draining, reason: None };
+    assert!(matches!(fixture.harness.apply(Mutation::Report { host, service, report }), Reply::Refused(_)));
 }
 
 #[test]
 fn first_policy_applies_only_to_a_new_service() {
-    let first = |seconds| Request::SetFirstPolicy {
+    let first_policy = |seconds| Request::SetFirstPolicy {
         policy: crate::Policy { soak: Duration::from_secs(seconds), ..Default::default() },
     };
     let mut fixture = Fixture::with_second_ports(OWN_BALANCER);
-    fixture.ask(WEB, Request::SetPolicy { policy: Default::default() });
-    fixture.ask(WEB, first(1));
+    fixture.submit(WEB, Request::SetPolicy { policy: Default::default() });
+    fixture.submit(WEB, first_policy(1));
     assert_eq!(fixture.harness.fleet.services[&name(WEB)].policy, Default::default());
     fixture.enrol(6, "new", false);
-    fixture.ask("new", first(1));
-    fixture.ask("new", first(2));
+    fixture.submit("new", first_policy(1));
+    fixture.submit("new", first_policy(2));
     assert_eq!(fixture.harness.fleet.services[&name("new")].policy.soak, Duration::from_secs(1));
 }
 

@@ -6,14 +6,14 @@ use crate::{planner::tests::gates::alarm, policy::AlarmAction};
 fn remove_worker(fixture: &mut Fixture) {
     let mut enrolment = enrolment(3, WORKER, false);
     enrolment.declares.clear();
-    assert_eq!(fixture.harness.apply(Act::Enrol(enrolment)), Reply::Done);
-    fixture.ask(WORKER, Request::Remove(RemovalRequest::default()));
+    assert_eq!(fixture.harness.apply(Mutation::Enrol(enrolment)), Reply::Done);
+    fixture.submit(WORKER, Request::Remove(RemovalRequest::default()));
 }
 
 fn edit_policy(fixture: &mut Fixture, service: &str, edit: impl FnOnce(&mut Policy)) {
     let mut policy = fixture.service(service).policy.clone();
     edit(&mut policy);
-    fixture.ask(service, Request::SetPolicy { policy });
+    fixture.submit(service, Request::SetPolicy { policy });
 }
 
 fn push_enabling_downtime(fixture: &Fixture, service: &str) -> Request {
@@ -30,7 +30,7 @@ fn removed_partner_causes_no_downtime() {
     let mut fixture = Fixture::partners();
     edit_policy(&mut fixture, WORKER, |it| it.downtime = true);
     remove_worker(&mut fixture);
-    assert_eq!(fixture.ask(WEB, push(plain_release("m"))), "h1 bin/migrate, h1 m, h2 m");
+    assert_eq!(fixture.submit(WEB, push(plain_release("m"))), "h1 bin/migrate, h1 m, h2 m");
 }
 
 #[test]
@@ -38,9 +38,9 @@ fn removed_partners_gates_need_no_operator() {
     let mut fixture = Fixture::partners();
     edit_policy(&mut fixture, WORKER, |it| it.alarms = vec![alarm("up", AlarmAction::Halt)]);
     let request = push_enabling_downtime(&fixture, WEB);
-    assert_eq!(fixture.expect_refusal(WEB, request.clone()).word(), "not allowed");
+    assert_eq!(fixture.expect_refusal(WEB, request.clone()).label(), "not allowed");
     remove_worker(&mut fixture);
-    assert_eq!(fixture.ask(WEB, request), "h1 b, h2 b");
+    assert_eq!(fixture.submit(WEB, request), "h1 b, h2 b");
 }
 
 #[test]
@@ -52,16 +52,16 @@ fn enabling_downtime_needs_operator_despite_removed_partner() {
     edit_policy(&mut fixture, WEB, |it| it.alarms = vec![alarm("up", AlarmAction::Halt)]);
     remove_worker(&mut fixture);
     let request = push_enabling_downtime(&fixture, "mailer");
-    assert_eq!(fixture.expect_refusal("mailer", request).word(), "not allowed");
+    assert_eq!(fixture.expect_refusal("mailer", request).label(), "not allowed");
 }
 
 #[test]
 fn migration_retry_skips_a_removed_partner() {
     let mut fixture = Fixture::new();
     fixture.failing_action = "h1 bin/migrate";
-    fixture.ask(WEB, push_with(plain_release("m"), &[WORKER], false));
+    fixture.submit(WEB, push_with(plain_release("m"), &[WORKER], false));
     remove_worker(&mut fixture);
     fixture.failing_action = "";
     let retry = Request::RetryMigration { release: plain_release("m").id };
-    assert_eq!(fixture.ask(WEB, retry), "h1 bin/migrate, h1 m, h2 m");
+    assert_eq!(fixture.submit(WEB, retry), "h1 bin/migrate, h1 m, h2 m");
 }

@@ -12,28 +12,28 @@ fn joint_revert() -> Request {
 
 fn running_b() -> Fixture {
     let mut fixture = Fixture::new();
-    fixture.ask(WEB, push_with(plain_release("b"), &[WORKER], false));
+    fixture.submit(WEB, push_with(plain_release("b"), &[WORKER], false));
     fixture
 }
 
 #[test]
 fn joint_rollback_changes_all_services_or_none() {
     let mut fixture = running_b();
-    fixture.ask(WORKER, Request::Stop);
-    assert_eq!(fixture.expect_refusal(WEB, joint_revert()).word(), "stopped");
-    fixture.ask(WORKER, Request::Start);
-    fixture.harness.apply(Act::Freeze { by: person("olga") });
-    assert_eq!(fixture.ask(WEB, joint_revert()), "h1 a, h2 a, h3 a");
+    fixture.submit(WORKER, Request::Stop);
+    assert_eq!(fixture.expect_refusal(WEB, joint_revert()).label(), "stopped");
+    fixture.submit(WORKER, Request::Start);
+    fixture.harness.apply(Mutation::Freeze { by: person("olga") });
+    assert_eq!(fixture.submit(WEB, joint_revert()), "h1 a, h2 a, h3 a");
 }
 
 #[test]
 fn fix_replaces_only_its_own_stalled_rollback() {
     let mut fixture = running_b();
-    fixture.harness.ask(&name(WEB), joint_revert());
+    fixture.harness.submit(&name(WEB), joint_revert());
     fixture.report(1, Report::NotStaged { release: plain_release("a").id, reason: "no host has it".into() });
     fixture.harness.silent.insert(h(1));
-    assert_eq!(fixture.ask(WEB, push(plain_release("b"))), "", "a retry does not count as a fix");
-    fixture.ask(WEB, push(plain_release("c")));
+    assert_eq!(fixture.submit(WEB, push(plain_release("b"))), "", "a retry does not count as a fix");
+    fixture.submit(WEB, push(plain_release("c")));
     fixture.report(1, Report::Staged { release: plain_release("c").id });
     assert_eq!(fixture.run(), "h3 a");
     fixture.harness.silent.clear();
@@ -44,8 +44,8 @@ fn fix_replaces_only_its_own_stalled_rollback() {
 fn undo_does_not_overwrite_the_push_that_causes_it() {
     let mut fixture = running_b();
     fixture.hanging_action = "h1 c";
-    fixture.ask(WORKER, push_with(plain_release("c"), &[WEB], false));
-    fixture.ask(WEB, push(plain_release("a")));
+    fixture.submit(WORKER, push_with(plain_release("c"), &[WEB], false));
+    fixture.submit(WEB, push(plain_release("a")));
     let policy = Some(Policy { gates: vec![approval(GatePoint::Start)], ..Policy::default() });
     let request = Request::Push {
         release: plain_release("d"),
@@ -54,7 +54,7 @@ fn undo_does_not_overwrite_the_push_that_causes_it() {
         options: PushOptions::default(),
     };
     let by = Operator { rights: Rights::ALL, ..person("olga") };
-    let reply = fixture.harness.apply(Act::Ask { service: name(WORKER), by, request });
+    let reply = fixture.harness.apply(Mutation::Request { service: name(WORKER), by, request });
     assert!(fixture.run().contains("h3 b"));
     let active = fixture.service(WORKER).active().unwrap();
     assert_eq!((Reply::Accepted(active.id), &active.target), (reply, &Some(plain_release("d"))));
@@ -64,8 +64,8 @@ fn undo_does_not_overwrite_the_push_that_causes_it() {
 fn rollback_of_one_service_leaves_no_partner_stopped() {
     let mut fixture = running_b();
     fixture.hanging_action = "h1 bin/migrate";
-    fixture.ask(WEB, push_with(plain_release("m1"), &[WORKER], true));
-    fixture.ask(WEB, Request::Revert(Revert { to: Some(plain_release("a").id), ..Revert::default() }));
+    fixture.submit(WEB, push_with(plain_release("m1"), &[WORKER], true));
+    fixture.submit(WEB, Request::Revert(Revert { to: Some(plain_release("a").id), ..Revert::default() }));
     fixture.end_task(MigrationEnd::Succeeded);
     assert_eq!(fixture.run(), "h1 m1, h2 m1, h3 m1, h1 a, h2 a");
 }
@@ -75,6 +75,6 @@ fn rollback_does_not_wait_for_equal_configurations() {
     let mut fixture = running_b();
     let mut edited = enrolment(2, WEB, false);
     edited.declares.values_mut().for_each(|declaration| declaration.port += 1);
-    fixture.harness.apply(Act::Enrol(edited));
-    assert_eq!(fixture.ask(WEB, joint_revert()), "h1 a, h2 a, h3 a");
+    fixture.harness.apply(Mutation::Enrol(edited));
+    assert_eq!(fixture.submit(WEB, joint_revert()), "h1 a, h2 a, h3 a");
 }

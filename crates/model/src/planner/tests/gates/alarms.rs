@@ -3,8 +3,8 @@
 use super::*;
 
 /// Sets up a rollout whose alarm has been quiet for 30 s after the canary.
-fn after_canary(query: &str, then: AlarmAction) -> (Fixture, RolloutId) {
-    let mut fixture = Fixture::new(3, |it| it.alarms = vec![alarm(query, then)]);
+fn after_canary(query: &str, action: AlarmAction) -> (Fixture, RolloutId) {
+    let mut fixture = Fixture::new(3, |it| it.alarms = vec![alarm(query, action)]);
     let rollout = fixture.push("b");
     assert_eq!(fixture.wait(50), "baa");
     assert_eq!(fixture.holds(), [("alarm_watch", false)]);
@@ -39,11 +39,11 @@ fn resume_does_not_pass_a_firing_alarm() {
     let (mut fixture, rollout) = after_canary("up", AlarmAction::Halt);
     fixture.alarm = Some(AlarmReading::Firing);
     fixture.wait(70);
-    assert_eq!(fixture.ask(person("ann"), Request::Resume), Reply::Done);
+    assert_eq!(fixture.submit(person("ann"), Request::Resume), Reply::Done);
     assert_eq!(fixture.wait(30), "baa");
     assert_eq!(fixture.phase(rollout), "halted");
-    fixture.ask_as_operator(Request::OpenGate { rollout, gate: "errors".into() });
-    fixture.ask_as_operator(Request::Resume);
+    fixture.submit_as_operator(Request::OpenGate { rollout, gate: "errors".into() });
+    fixture.submit_as_operator(Request::Resume);
     assert_eq!(fixture.wait(60), "bbb");
 }
 
@@ -99,10 +99,10 @@ fn comparison_that_was_never_read_holds_completion() {
     {
         let mut fixture =
             Fixture::new(hosts, |it| it.alarms = vec![alarm("$changed > $unchanged", AlarmAction::Rollback)]);
-        let Reply::Accepted(rollout) = fixture.ask_as_operator(request) else { panic!("not accepted") };
+        let Reply::Accepted(rollout) = fixture.submit_as_operator(request) else { panic!("not accepted") };
         assert_eq!(fixture.wait(200), releases);
         assert_eq!(fixture.holds(), [("alarm_unknown", true)]);
-        fixture.ask_as_operator(Request::OpenGate { rollout, gate: "errors".into() });
+        fixture.submit_as_operator(Request::OpenGate { rollout, gate: "errors".into() });
         fixture.wait(1);
         assert_eq!(fixture.phase(rollout), "completed");
     }
@@ -114,7 +114,7 @@ fn second_canary_does_not_count_as_a_comparison() {
         Fixture::new(2, |it| it.alarms = vec![alarm("$changed > $unchanged", AlarmAction::Halt)]);
     let rollout = fixture.push("b");
     fixture.wait(14);
-    assert_eq!(fixture.ask_as_operator(Request::Exclude { host: "h1".parse().unwrap() }), Reply::Done);
+    assert_eq!(fixture.submit_as_operator(Request::Exclude { host: "h1".parse().unwrap() }), Reply::Done);
     assert_eq!(fixture.wait(200), "bb");
     assert_eq!((fixture.phase(rollout), fixture.service().rollouts[&rollout].waves), ("rolling", 2));
     assert!(fixture.holds().contains(&("alarm_unknown", true)), "{:?}", fixture.holds());

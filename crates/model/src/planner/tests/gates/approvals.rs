@@ -13,7 +13,7 @@ fn approvers_must_be_distinct_authenticated_non_pushers() {
     let rollout = fixture.push("b");
     assert_refused(&fixture.approve("ann", rollout), "another deployer");
     assert_refused(
-        &fixture.ask(Operator::new("bob", ""), Request::Approve { rollout, gate: None }),
+        &fixture.submit(Operator::new("bob", ""), Request::Approve { rollout, gate: None }),
         "authenticated",
     );
     fixture.approve("bob", rollout);
@@ -45,8 +45,10 @@ fn superseding_push_inherits_no_approval() {
     fixture.approve("bob", first);
     fixture.push("c");
     assert_eq!(fixture.phase(first), "superseded");
-    let Reply::Accepted(again) = fixture.ask(person("ci"), push("b", None)) else { panic!("not accepted") };
-    assert_refused(&fixture.approve("ann", again), "another deployer");
+    let Reply::Accepted(repeated) = fixture.submit(person("ci"), push("b", None)) else {
+        panic!("not accepted")
+    };
+    assert_refused(&fixture.approve("ann", repeated), "another deployer");
     assert_eq!(fixture.wait(60), "a");
 }
 
@@ -83,8 +85,8 @@ fn repeated_pushes_get_no_second_canary() {
         fixture.wait(8);
     }
     assert_eq!(fixture.wait(90), "daa");
-    assert_refused(&fixture.ask(person("ann"), Request::Abort { leave: true }), "operator");
-    assert_eq!(fixture.ask_as_operator(Request::Abort { leave: true }), Reply::Done);
+    assert_refused(&fixture.submit(person("ann"), Request::Abort { leave: true }), "operator");
+    assert_eq!(fixture.submit_as_operator(Request::Abort { leave: true }), Reply::Done);
     fixture.push("d");
     assert_eq!(fixture.wait(60), "daa");
 }
@@ -106,8 +108,8 @@ fn gated_policy_needs_an_operator_and_current_client() {
     let mut fixture = gated(1, GatePoint::Wave);
     let stored = fixture.service().policy.clone();
     let wide = Policy { canary: 10_000.try_into().unwrap(), ..stored.clone() };
-    assert_refused(&fixture.ask(person("ann"), push("b", Some(wide.clone()))), "operator");
-    assert_refused(&fixture.ask(person("olga"), Request::SetPolicy { policy: DEFAULTS }), "would drop");
-    assert!(matches!(fixture.ask(person("ann"), push("b", Some(stored))), Reply::Accepted(_)));
-    assert!(matches!(fixture.ask_as_operator(push("c", Some(wide))), Reply::Accepted(_)));
+    assert_refused(&fixture.submit(person("ann"), push("b", Some(wide.clone()))), "operator");
+    assert_refused(&fixture.submit(person("olga"), Request::SetPolicy { policy: DEFAULTS }), "would drop");
+    assert!(matches!(fixture.submit(person("ann"), push("b", Some(stored))), Reply::Accepted(_)));
+    assert!(matches!(fixture.submit_as_operator(push("c", Some(wide))), Reply::Accepted(_)));
 }

@@ -33,12 +33,12 @@ pub(super) fn person(name: &str) -> Operator {
 }
 
 pub(super) fn approval(at: GatePoint) -> Gate {
-    Gate { name: at.word().into(), at, approvals: 1, ..Gate::default() }
+    Gate { name: at.label().into(), at, approvals: 1, ..Gate::default() }
 }
 
-pub(super) fn alarm(query: &str, then: AlarmAction) -> Alarm {
+pub(super) fn alarm(query: &str, action: AlarmAction) -> Alarm {
     let source = AlarmSource::Prometheus { url: "http://localhost".into(), query: query.into() };
-    Alarm { name: "errors".into(), source, lasting: DEFAULT_LASTING, then }
+    Alarm { name: "errors".into(), source, lasting: DEFAULT_LASTING, then: action }
 }
 
 fn push(name: &str, policy: Option<Policy>) -> Request {
@@ -60,8 +60,9 @@ fn assert_refused(reply: &Reply, expected_text: &str) {
 
 struct Fixture {
     harness: Harness,
-    /// The readings that the leader takes every second, if any.
+    /// The leader's reading of the deploy window, recorded every second. `None` records nothing.
     window: Option<WindowReading>,
+    /// The leader's reading of each alarm, recorded every second. `None` records nothing.
     alarm: Option<AlarmReading>,
 }
 
@@ -81,28 +82,30 @@ impl Fixture {
     fn set_policy(&mut self, edit: impl FnOnce(&mut Policy)) {
         let mut policy = self.service().policy.clone();
         edit(&mut policy);
-        assert_eq!(self.ask_as_operator(Request::SetPolicy { policy }), Reply::Done);
+        assert_eq!(self.submit_as_operator(Request::SetPolicy { policy }), Reply::Done);
     }
 
-    fn ask(&mut self, by: Operator, request: Request) -> Reply {
-        self.harness.apply(Act::Ask { service: web(), by, request })
+    fn submit(&mut self, by: Operator, request: Request) -> Reply {
+        self.harness.apply(Mutation::Request { service: web(), by, request })
     }
 
-    fn ask_as_operator(&mut self, request: Request) -> Reply {
-        self.ask(Operator { rights: Rights::ALL, ..person("olga") }, request)
+    fn submit_as_operator(&mut self, request: Request) -> Reply {
+        self.submit(Operator { rights: Rights::ALL, ..person("olga") }, request)
     }
 
     fn push(&mut self, name: &str) -> RolloutId {
-        let Reply::Accepted(id) = self.ask(person("ann"), push(name, None)) else { panic!("not accepted") };
+        let Reply::Accepted(id) = self.submit(person("ann"), push(name, None)) else {
+            panic!("not accepted")
+        };
         id
     }
 
     fn approve(&mut self, name: &str, rollout: RolloutId) -> Reply {
-        self.ask(person(name), Request::Approve { rollout, gate: None })
+        self.submit(person(name), Request::Approve { rollout, gate: None })
     }
 
     fn assert_step_refused(&mut self, step: Step) {
-        let reply = self.harness.apply(Act::Plan {
+        let reply = self.harness.apply(Mutation::Plan {
             service: web(),
             planned_at: self.service().changed,
             steps: vec![step],
@@ -133,8 +136,8 @@ impl Fixture {
             while harness.step(until) {}
         }
         let service = web();
-        let hosts = harness.fleet.declaring(&service);
-        hosts.map(|(_, here)| here.current_id().map_or("-", |id| id.as_str())).collect()
+        let hosts = harness.fleet.hosts_declaring(&service);
+        hosts.map(|(_, host_service)| host_service.current_id().map_or("-", |id| id.as_str())).collect()
     }
 
     /// The name of each hold, and whether it needs a person.
@@ -143,6 +146,6 @@ impl Fixture {
     }
 
     fn phase(&self, id: RolloutId) -> &str {
-        self.service().rollouts[&id].phase.word()
+        self.service().rollouts[&id].phase.label()
     }
 }

@@ -44,11 +44,11 @@ fn invalid_gates_and_old_fleets_are_refused() {
         (vec![Gate { name: "--help".into(), ..valid() }], "begin with"),
         (vec![Gate { approvals: 0, ..valid() }], "no condition"),
     ] {
-        assert_refused(&fixture.ask_as_operator(set(gates)), expected_text);
+        assert_refused(&fixture.submit_as_operator(set(gates)), expected_text);
     }
     fixture.harness.fleet.level = 2;
-    assert_refused(&fixture.ask_as_operator(set(vec![valid()])), "fleet level 3");
-    assert_refused(&fixture.harness.apply(Act::Freeze { by: person("olga") }), "fleet level 3");
+    assert_refused(&fixture.submit_as_operator(set(vec![valid()])), "fleet level 3");
+    assert_refused(&fixture.harness.apply(Mutation::Freeze { by: person("olga") }), "fleet level 3");
 }
 
 #[test]
@@ -64,12 +64,12 @@ fn rollback_quarantines_a_running_or_completed_push() {
         fixture.push("b");
         fixture.wait(seconds);
         assert_refused(
-            &fixture.ask_as_operator(Request::Quarantine { release: release("b").id }),
+            &fixture.submit_as_operator(Request::Quarantine { release: release("b").id }),
             "rollback --quarantine",
         );
-        fixture.ask_as_operator(Request::RollbackAndQuarantine);
+        fixture.submit_as_operator(Request::RollbackAndQuarantine);
         assert_eq!(fixture.wait(90), "aa");
-        assert_refused(&fixture.ask_as_operator(push("b", None)), "marked as bad by olga: because");
+        assert_refused(&fixture.submit_as_operator(push("b", None)), "marked as bad by olga: because");
     }
 }
 
@@ -80,7 +80,7 @@ fn rollback_skips_a_manually_quarantined_release() {
         fixture.push(name);
         fixture.wait(30);
     }
-    fixture.ask_as_operator(Request::Quarantine { release: release("b").id });
-    fixture.ask_as_operator(Request::Rollback);
+    fixture.submit_as_operator(Request::Quarantine { release: release("b").id });
+    fixture.submit_as_operator(Request::Rollback);
     assert_eq!(fixture.wait(30), "a");
 }

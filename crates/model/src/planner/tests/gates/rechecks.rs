@@ -1,4 +1,4 @@
-//! Gates, alarms and approvals count at the moment of the action, not when it was planned.
+//! Gates, alarms and approvals are checked again when a host is about to change, not only when its wave is planned.
 
 use super::{
     windows_and_freezes::{closed, office_hours},
@@ -6,18 +6,18 @@ use super::{
 };
 
 fn drain(fixture: &mut Fixture) {
-    fixture.ask_as_operator(Request::Drain { host: "h3".parse().unwrap() });
+    fixture.submit_as_operator(Request::Drain { host: "h3".parse().unwrap() });
     fixture.wait(20);
 }
 
 fn admit_after_closing(fixture: &mut Fixture) -> String {
     fixture.wait(20);
     fixture.window = Some(closed());
-    fixture.ask_as_operator(Request::Admit { host: "h3".parse().unwrap() });
+    fixture.submit_as_operator(Request::Admit { host: "h3".parse().unwrap() });
     fixture.wait(90)
 }
 
-/// The release `b` waits for its approval on one of three hosts.
+/// A rollout of `b` that has changed one of three hosts, and waits for approval of the next wave.
 fn with_canary() -> (Fixture, RolloutId) {
     let mut fixture = Fixture::new(3, |policy| {
         policy.gates = vec![approval(GatePoint::Wave)];
@@ -53,7 +53,7 @@ fn first_host_of_a_later_wave_needs_an_open_window() {
 #[test]
 fn alarm_guards_a_paused_canary() {
     let (mut fixture, rollout) = with_canary();
-    fixture.ask(person("ann"), Request::Pause);
+    fixture.submit(person("ann"), Request::Pause);
     fixture.alarm = Some(AlarmReading::Firing);
     assert_eq!(fixture.wait(100), "aaa");
     assert_eq!(fixture.phase(rollout), "rolled back");
@@ -68,7 +68,7 @@ fn alarm_guards_the_canary_of_a_superseded_push() {
     assert_eq!(fixture.phase(first), "superseded");
     assert_eq!(wanted_alarms(&fixture.harness.fleet)[0].changed, ["h1".parse().unwrap()]);
     fixture.alarm = Some(AlarmReading::Firing);
-    fixture.ask_as_operator(Request::Admit { host: "h3".parse().unwrap() });
+    fixture.submit_as_operator(Request::Admit { host: "h3".parse().unwrap() });
     assert_eq!(fixture.wait(100), "aaa");
     assert_eq!(fixture.phase(second), "rolled back");
 }
@@ -76,19 +76,19 @@ fn alarm_guards_the_canary_of_a_superseded_push() {
 #[test]
 fn deployer_cannot_keep_canary_by_pausing_its_rollback() {
     let (mut fixture, _) = with_canary();
-    fixture.ask(person("ann"), Request::Abort { leave: false });
-    assert_refused(&fixture.ask(person("ann"), Request::Pause), "role operator");
-    assert_eq!(fixture.ask_as_operator(Request::Pause), Reply::Done);
+    fixture.submit(person("ann"), Request::Abort { leave: false });
+    assert_refused(&fixture.submit(person("ann"), Request::Pause), "role operator");
+    assert_eq!(fixture.submit_as_operator(Request::Pause), Reply::Done);
 }
 
 #[test]
 fn approval_stops_counting_after_a_ban_or_a_push() {
-    let ban = Act::Ban { ban: Ban::Person("bob".into()), by: person("ada") };
-    let join = Act::Ask { service: web(), by: person("bob"), request: push("b", None) };
-    for (act, refusal) in [(ban, "is banned"), (join, "is the pusher")] {
+    let ban = Mutation::Ban { ban: Ban::Person("bob".into()), by: person("ada") };
+    let join = Mutation::Request { service: web(), by: person("bob"), request: push("b", None) };
+    for (mutation, refusal) in [(ban, "is banned"), (join, "is the pusher")] {
         let (mut fixture, rollout) = with_canary();
         fixture.approve("bob", rollout);
-        fixture.harness.apply(act);
+        fixture.harness.apply(mutation);
         assert_eq!(fixture.wait(200), "baa");
         assert_refused(&fixture.approve("bob", rollout), refusal);
         fixture.approve("cat", rollout);
@@ -110,11 +110,15 @@ fn invalidated_approval_revokes_an_unstarted_grant() {
             Step::StartWave { rollout, hosts: vec![host.clone()] },
             Step::Grant { rollout, host: host.clone() },
         ];
-        fixture.harness.apply(Act::Plan { service: web(), planned_at: fixture.service().changed, steps });
+        fixture.harness.apply(Mutation::Plan {
+            service: web(),
+            planned_at: fixture.service().changed,
+            steps,
+        });
         let has_grant =
             |fixture: &Fixture| fixture.harness.fleet.hosts[&host].services[&web()].change.is_some();
         assert!(has_grant(&fixture));
-        fixture.ask_as_operator(request);
+        fixture.submit_as_operator(request);
         assert!(!has_grant(&fixture));
     }
 }

@@ -65,8 +65,8 @@ fn rollout_that_has_lost_its_hosts_still_shows_freeze() {
     let mut fixture = Fixture::new(1, |_| ());
     fixture.push("b");
     fixture.wait(8);
-    fixture.ask_as_operator(Request::Exclude { host: "h1".parse().unwrap() });
-    fixture.harness.apply(Act::Freeze { by: person("olga") });
+    fixture.submit_as_operator(Request::Exclude { host: "h1".parse().unwrap() });
+    fixture.harness.apply(Mutation::Freeze { by: person("olga") });
     fixture.join("h2");
     assert!(fixture.wait(60).ends_with('a'));
     assert_eq!(fixture.holds(), [("frozen", true)]);
@@ -91,18 +91,18 @@ fn preview_waits_for_a_window_and_ends_at_an_approval() {
     fixture.window = Some(closed());
     fixture.set_policy(|it| it.alarms = vec![alarm("up", AlarmAction::Halt)]);
     fixture.wait(1);
-    let ask = |Fixture { harness, .. }: &Fixture| {
+    let preview_push = |Fixture { harness, .. }: &Fixture| {
         preview(&harness.fleet, &harness.sightings, harness.now, &web(), &release("b"), None).unwrap()
     };
-    let shown = ask(&fixture);
-    assert_eq!(shown.ahead.end, preview::End::Over(Outcome::Completed));
-    assert_eq!(shown.holds[0].1, Some(3599 * SECOND));
+    let previewed = preview_push(&fixture);
+    assert_eq!(previewed.forecast.end, preview::End::Finished(Outcome::Completed));
+    assert_eq!(previewed.holds[0].1, Some(3599 * SECOND));
     assert_eq!(
-        shown.gates.iter().map(|it| it.state).collect::<Vec<_>>(),
-        [GateState::Closed, GateState::NotAsked]
+        previewed.gates.iter().map(|it| it.state).collect::<Vec<_>>(),
+        [GateState::Closed, GateState::NotPolled]
     );
     fixture.set_policy(|it| it.gates.push(approval(GatePoint::Wave)));
-    assert_eq!(ask(&fixture).ahead.end, preview::End::Held);
+    assert_eq!(preview_push(&fixture).forecast.end, preview::End::Held);
 }
 
 #[test]
@@ -110,21 +110,21 @@ fn freeze_override_applies_to_one_rollout() {
     let mut fixture = Fixture::new(3, |_| ());
     let rollout = fixture.push("b");
     fixture.wait(25);
-    assert_refused(&fixture.harness.apply(Act::Freeze { by: Operator::default() }), "reason");
-    fixture.harness.apply(Act::Freeze { by: person("olga") });
+    assert_refused(&fixture.harness.apply(Mutation::Freeze { by: Operator::default() }), "reason");
+    fixture.harness.apply(Mutation::Freeze { by: person("olga") });
     assert_eq!(fixture.wait(60), "bba");
     assert_eq!(fixture.holds(), [("frozen", true)]);
     fixture.assert_step_refused(Step::Grant { rollout, host: "h3".parse().unwrap() });
     assert_refused(
-        &fixture.ask_as_operator(Request::OpenGate { rollout, gate: "frieze".into() }),
+        &fixture.submit_as_operator(Request::OpenGate { rollout, gate: "frieze".into() }),
         "it has freeze",
     );
-    fixture.ask_as_operator(Request::OpenGate { rollout, gate: FREEZE.into() });
+    fixture.submit_as_operator(Request::OpenGate { rollout, gate: FREEZE.into() });
     assert_eq!(fixture.wait(60), "bbb");
-    fixture.ask_as_operator(Request::Restart);
+    fixture.submit_as_operator(Request::Restart);
     fixture.wait(5);
     assert_eq!(fixture.holds(), [("frozen", true)]);
-    fixture.harness.apply(Act::Thaw { by: person("olga") });
+    fixture.harness.apply(Mutation::Thaw { by: person("olga") });
     fixture.wait(60);
     assert_eq!(fixture.service().active, None);
 }
@@ -140,8 +140,8 @@ fn rollback_ignores_gates_alarms_and_freezes() {
             it.alarms = vec![alarm("up", AlarmAction::Rollback)];
         });
         fixture.alarm = Some(AlarmReading::Firing);
-        fixture.harness.apply(Act::Freeze { by: person("olga") });
-        fixture.ask(person("ann"), request);
+        fixture.harness.apply(Mutation::Freeze { by: person("olga") });
+        fixture.submit(person("ann"), request);
         assert_eq!(fixture.wait(60), "aa");
         assert_eq!(fixture.service().active, None);
     }
@@ -153,7 +153,7 @@ fn stop_aborts_a_push_that_waits_for_its_start() {
     fixture.window = Some(closed());
     let rollout = fixture.push("b");
     fixture.wait(10);
-    assert_eq!(fixture.ask_as_operator(Request::Stop), Reply::Done);
+    assert_eq!(fixture.submit_as_operator(Request::Stop), Reply::Done);
     assert_eq!(fixture.phase(rollout), "aborted");
 }
 
@@ -163,7 +163,7 @@ fn rollback_does_not_quarantine_an_unstarted_push() {
     fixture.window = Some(closed());
     let rollout = fixture.push("b");
     fixture.wait(10);
-    assert_refused(&fixture.ask_as_operator(Request::RollbackAndQuarantine), "has not deployed b");
+    assert_refused(&fixture.submit_as_operator(Request::RollbackAndQuarantine), "has not deployed b");
     assert_eq!((fixture.service().active, fixture.service().quarantine.len()), (Some(rollout), 0));
 }
 
@@ -175,13 +175,13 @@ fn system_change_does_not_wait_for_a_gated_wave() {
     });
     fixture.push("b");
     assert_eq!(fixture.wait(60), "baa");
-    // The freeze lets the canary stage the release before it falls silent.
-    fixture.harness.apply(Act::Freeze { by: person("olga") });
+    // Hold the rollout with a freeze, so that the canary h1 stages `c` and then falls silent before any wave starts.
+    fixture.harness.apply(Mutation::Freeze { by: person("olga") });
     let rollout = fixture.push("c");
     fixture.wait(10);
     fixture.harness.silent.insert("h1".parse().unwrap());
     fixture.wait(30);
-    fixture.harness.apply(Act::Thaw { by: person("olga") });
+    fixture.harness.apply(Mutation::Thaw { by: person("olga") });
     fixture.wait(5);
     assert_eq!((fixture.phase(rollout), fixture.service().rollouts[&rollout].waves), ("rolling", 0));
     assert!(fixture.holds().contains(&("gate_approval", true)), "{:?}", fixture.holds());

@@ -130,6 +130,6 @@ fn private_interface_rule_does_not_open_web_ports() {
 fn host_outside_private_network_warns() {
     let mut fleet = with_eth1(Fleet::default().with_new_hosts(1));
     fleet.apply();
-    let doubts = with_eth1(fleet.with_new_hosts(1)).whole_plan("").unwrap().doubts;
-    assert!(doubts.concat().contains("add `--address 192.168.0.2`"), "{doubts:?}");
+    let warnings = with_eth1(fleet.with_new_hosts(1)).whole_plan("").unwrap().warnings_to_confirm;
+    assert!(warnings.concat().contains("add `--address 192.168.0.2`"), "{warnings:?}");
 }

@@ -20,7 +20,7 @@ pub(super) fn with_caddy(mut fleet: Fleet, version: &str) -> Fleet {
     fleet
 }
 
-fn serving(hosts: usize, version: &str) -> Fleet {
+fn fleet_with_site(hosts: usize, version: &str) -> Fleet {
     let mut fleet = with_caddy(Fleet::running(hosts), version);
     fleet.apply_with(SHOP);
     fleet
@@ -32,7 +32,7 @@ fn site(fleet: &Fleet) -> &str {
 
 #[test]
 fn site_tracks_hosts_and_rerun_skips_reload() {
-    let mut fleet = serving(2, "2.6.2").with_new_hosts(1);
+    let mut fleet = fleet_with_site(2, "2.6.2").with_new_hosts(1);
     assert!(site(&fleet).contains("reverse_proxy 10.0.0.1:8080 10.0.0.2:8080 {"));
     fleet.apply_with("");
     assert!(site(&fleet).contains("10.0.0.2:8080 10.0.0.3:8080 {") && !site(&fleet).contains("health_fails"));
@@ -49,8 +49,10 @@ fn site_tracks_hosts_and_rerun_skips_reload() {
 
 #[test]
 fn single_host_check_sets_port_in_all_caddy_versions() {
-    assert!(site(&serving(1, "2.6.2")).contains(r#"Targets "10.0.0.1=8080 [0:0:0:0:0:ffff:a00:1]=8180""#));
-    let recent = serving(1, "v2.10.2 h1:abc=");
+    assert!(
+        site(&fleet_with_site(1, "2.6.2")).contains(r#"Targets "10.0.0.1=8080 [0:0:0:0:0:ffff:a00:1]=8180""#)
+    );
+    let recent = fleet_with_site(1, "v2.10.2 h1:abc=");
     assert!(
         site(&recent).contains("10.0.0.1:8080 10.0.0.1:8180 {") && site(&recent).contains("health_fails 1")
     );
@@ -62,8 +64,8 @@ fn single_host_check_sets_port_in_all_caddy_versions() {
 }
 
 #[test]
-fn former_port_stays_in_the_site_while_a_process_listens_on_it() {
-    let mut fleet = serving(2, "2.9.0");
+fn site_keeps_previous_port_while_in_use() {
+    let mut fleet = fleet_with_site(2, "2.9.0");
     fleet.hosts[1].facts.ports_in_use = vec![8080];
     for options in ["--service web --port 9000", ""] {
         fleet.apply_with(options);
@@ -96,7 +98,7 @@ fn the_port_and_the_instances_of_the_release_are_used() {
 
 #[test]
 fn each_service_gets_a_free_check_port() {
-    let mut fleet = serving(2, "2.9.0");
+    let mut fleet = fleet_with_site(2, "2.9.0");
     fleet.hosts[1].facts.ports_in_use = vec![8078];
     fleet.apply_with("--service api --port 9000 --domain api.example.com");
     assert!(fleet.file(0, "45-https-api.toml").contains("port = 8077"));
@@ -105,7 +107,7 @@ fn each_service_gets_a_free_check_port() {
 
 #[test]
 fn second_front_copies_page_and_no_domain_removes_both() {
-    let mut fleet = serving(2, "2.9.0");
+    let mut fleet = fleet_with_site(2, "2.9.0");
     fleet.hosts[0].facts.caddy.files.insert("web.html".into(), "mine".into());
     fleet.apply_with(&format!("{SHOP} --front h2"));
     let mut expected = fleet.hosts[0].facts.caddy.files.clone();
@@ -124,7 +126,7 @@ fn second_front_copies_page_and_no_domain_removes_both() {
 
 #[test]
 fn acme_directory_is_kept_until_overridden() {
-    let mut fleet = serving(2, "2.9.0");
+    let mut fleet = fleet_with_site(2, "2.9.0");
     for (options, is_private) in
         [("--acme-directory https://ca/dir", true), ("", true), ("--acme-directory default", false)]
     {
@@ -135,7 +137,7 @@ fn acme_directory_is_kept_until_overridden() {
 
 #[test]
 fn removing_domain_keeps_user_defined_sites() {
-    let mut fleet = serving(2, "2.9.0");
+    let mut fleet = fleet_with_site(2, "2.9.0");
     assert!(fleet.hosts[0].facts.caddy.is_ours());
     fleet.hosts[0].facts.caddy.files.insert("blog.caddy".into(), "blog.example.com {\n}".into());
     assert!(!fleet.hosts[0].facts.caddy.is_ours());
@@ -145,7 +147,7 @@ fn removing_domain_keeps_user_defined_sites() {
 
 #[test]
 fn mistakes_in_later_runs_are_refused() {
-    let mut fleet = serving(2, "2.9.0");
+    let mut fleet = fleet_with_site(2, "2.9.0");
     fleet.hosts[1].facts.ports_in_use = vec![5432];
     for port in [443, 5432, 8079] {
         fleet.assert_refused(&format!("--service web --port {port}"), "cannot listen");
@@ -157,7 +159,7 @@ fn mistakes_in_later_runs_are_refused() {
 
 #[test]
 fn a_lost_front_is_reported() {
-    let mut fleet = serving(2, "2.9.0");
+    let mut fleet = fleet_with_site(2, "2.9.0");
     fleet.hosts.remove(0);
     fleet.members.as_mut().unwrap().remove(0);
     assert_eq!(fleet.whole_plan("").unwrap().without_front, ["web".parse().unwrap()].into());
@@ -215,8 +217,9 @@ fn public_front_host_warns() {
 
 #[test]
 fn a_domain_of_another_service_is_refused() {
-    let refusal =
-        serving(2, "2.6.2").whole_plan("--service blog --port 9000 --domain shop.example.com").unwrap_err();
+    let refusal = fleet_with_site(2, "2.6.2")
+        .whole_plan("--service blog --port 9000 --domain shop.example.com")
+        .unwrap_err();
     assert!(format!("{refusal:?}").contains("already a domain of web"), "{refusal:?}");
 }
 
@@ -235,7 +238,7 @@ fn new_services_default_to_fast_rollouts() {
 
 #[test]
 fn existing_site_needs_fast_option_to_switch() {
-    let mut fleet = serving(2, "2.9.0");
+    let mut fleet = fleet_with_site(2, "2.9.0");
     for host in 0..2 {
         fleet.edit(host, HTTPS_FILE, r#""200ms", fall = 1, rise = 1"#, r#""2s", fall = 2, rise = 2"#);
     }
@@ -255,7 +258,7 @@ fn site_without_features_changes_only_on_request() {
     let mut fleet = with_caddy(Fleet::running(2), "2.6.2");
     fleet.apply_with(&format!("{SHOP} --disable compress,access-log"));
     let plain = site(&fleet).to_owned();
-    assert!(!plain.contains("features"), "the first line differs from that of 0.4");
+    assert!(!plain.contains("features"), "a plain site's first line should match what version 0.4 wrote");
     assert!(!fleet.whole_plan(SHOP).unwrap().fronts[0].will_reload());
 
     fleet.apply_with("--service web --compress --trusted-proxy cloudflare");
@@ -267,7 +270,7 @@ fn site_without_features_changes_only_on_request() {
 
 #[test]
 fn redirect_prefers_the_name_without_www() {
-    let mut fleet = serving(2, "2.6.2");
+    let mut fleet = fleet_with_site(2, "2.6.2");
     fleet.apply_with(&format!("{SHOP},b.example,www.b.example,c.example --redirect www.b.example,c.example"));
     assert!(site(&fleet).contains("_0 https://b.example{uri}"));
     assert!(site(&fleet).contains("_1 https://shop.example.com{uri}"));
@@ -277,7 +280,7 @@ fn redirect_prefers_the_name_without_www() {
 
 #[test]
 fn contradictory_features_are_refused() {
-    let fleet = serving(2, "2.6.2");
+    let fleet = fleet_with_site(2, "2.6.2");
     fleet.assert_refused("--service web --redirect www.example.com", "does not serve www.example.com");
     fleet.assert_refused("--service web --redirect shop.example.com", "every domain of web");
     fleet.assert_refused("--service web --compress --disable compress", "also sets");

@@ -1,16 +1,16 @@
-//! Gates with the command lines and agents of earlier releases.
+//! Gates with the CLIs and agents of earlier Deployinator releases.
 
 use anyhow::{Result, ensure};
 use demo::programs::Released;
 use tests::{TestFleet, WAIT_TIMEOUT, expect_exit, for_each_release, poll_until, run_ok, wait_for_output};
 
-use super::{REVIEW, policy_file, push, start};
+use super::{REVIEW, policy_file, push_command, start};
 
-async fn old_cli(
+async fn run_old_cli(
     fixture: &TestFleet,
     release: Released,
     arguments: &str,
-    (code, words): (i32, &str),
+    (code, expected): (i32, &str),
 ) -> Result<()> {
     let mut command = tokio::process::Command::new(release.agent()?.with_file_name("deployinator"));
     command.env_clear().env("DEPLOYINATOR_AGENTS", fixture.fleet.agents[0].address.to_string());
@@ -18,7 +18,7 @@ async fn old_cli(
     let output = tokio::time::timeout(WAIT_TIMEOUT, command.output()).await??;
     let text = String::from_utf8([output.stdout, output.stderr].concat())?;
     ensure!(
-        output.status.code() == Some(code) && text.contains(words),
+        output.status.code() == Some(code) && text.contains(expected),
         "`{arguments}`: {}: {text}",
         output.status
     );
@@ -30,18 +30,18 @@ async fn old_cli_preserves_policy_keys_and_waits_at_gates(release: Released) -> 
     start(&mut fixture).await?;
     let plain = policy_file(&fixture, "plain", "")?;
     let push = format!("push {}", fixture.release(&demo::releases::Recipe::good("second"))?);
-    old_cli(&fixture, release, &format!("policy set {plain}"), (0, "")).await?;
+    run_old_cli(&fixture, release, &format!("policy set {plain}"), (0, "")).await?;
     for stored in ["wave = '50%'", "order = 'zone'", "downtime = true", "contract_after = 'manual'", REVIEW] {
         fixture.set_policy(stored).await?;
         for arguments in [format!("policy set {plain}"), format!("{push} --policy {plain}")] {
-            old_cli(&fixture, release, &arguments, (5, "which this client would drop")).await?;
+            run_old_cli(&fixture, release, &arguments, (5, "which this client would drop")).await?;
         }
     }
-    old_cli(&fixture, release, &push, (0, "")).await?;
+    run_old_cli(&fixture, release, &push, (0, "")).await?;
     fixture.wait_for_hold("gate_approval").await?;
-    old_cli(&fixture, release, "status", (0, "0 of 2 approvals")).await?;
+    run_old_cli(&fixture, release, "status", (0, "0 of 2 approvals")).await?;
     run_ok(&fixture, &[0], "gate open review --reason urgent --yes").await?;
-    old_cli(&fixture, release, "watch", (0, "")).await
+    run_old_cli(&fixture, release, "watch", (0, "")).await
 }
 
 async fn old_agent_makes_the_fleet_refuse_new_features(release: Released) -> Result<()> {
@@ -52,7 +52,7 @@ async fn old_agent_makes_the_fleet_refuse_new_features(release: Released) -> Res
     for arguments in [
         format!("policy set {gated}"),
         format!("policy set {}", policy_file(&fixture, "share", "max_unavailable = '50%'")?),
-        push(&fixture, "second", &format!("--policy {gated}"))?,
+        push_command(&fixture, "second", &format!("--policy {gated}"))?,
         "freeze --reason incident".into(),
         "rollback --quarantine --reason bad".into(),
     ] {
@@ -60,9 +60,9 @@ async fn old_agent_makes_the_fleet_refuse_new_features(release: Released) -> Res
             expect_exit(&fixture, &[], agent, &arguments, (5, "upgrade")).await?;
         }
     }
-    // The old agent can read the rights that a new one adds to a push.
+    // A new agent adds the caller's rights to the log entry of a push. The old agent must still parse that entry.
     let options = format!("--wait --policy {}", policy_file(&fixture, "plain", "")?);
-    run_ok(&fixture, &[1], &push(&fixture, "second", &options)?).await?;
+    run_ok(&fixture, &[1], &push_command(&fixture, "second", &options)?).await?;
 
     fixture.fleet.stop(0).await?;
     fixture.fleet.agents[0].program = None;

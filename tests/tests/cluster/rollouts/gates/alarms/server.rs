@@ -31,7 +31,7 @@ impl Server {
         Ok(server)
     }
 
-    /// Headers may follow the status.
+    /// Sets the response to all further requests. `status` may include header lines after the status code.
     pub(super) async fn respond(&self, status: &str, body: &str) {
         *self.response.lock().await =
             format!("HTTP/1.1 {status}\r\ncontent-length: {}\r\n\r\n{body}", body.len());

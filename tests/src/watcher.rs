@@ -11,9 +11,9 @@ use tonic::Streaming;
 use crate::{fixture::WAIT_TIMEOUT, rpc::client};
 
 /// Follows one rollout. If the stream breaks, resumes from its cursor at the next agent.
-pub struct Follower {
+pub struct RolloutWatcher {
     addresses: Vec<SocketAddr>,
-    at: usize,
+    agent_index: usize,
     rollout: u64,
     after: Option<v1::Cursor>,
     stream: Option<Streaming<v1::WatchResponse>>,
@@ -22,54 +22,61 @@ pub struct Follower {
     /// The number of gaps reported.
     pub gaps: usize,
     /// The number of failovers.
-    pub resumed: usize,
+    pub failovers: usize,
     /// The names of all holds seen in status snapshots.
     pub holds: std::collections::BTreeSet<String>,
 }
 
-impl Follower {
+impl RolloutWatcher {
     /// Follows `rollout`. Connects lazily.
     #[must_use]
     pub fn new(addresses: Vec<SocketAddr>, rollout: u64, after: Option<v1::Cursor>) -> Self {
         let (events, holds) = Default::default();
-        Self { addresses, at: 0, rollout, after, stream: None, events, gaps: 0, resumed: 0, holds }
+        Self { addresses, agent_index: 0, rollout, after, stream: None, events, gaps: 0, failovers: 0, holds }
     }
 
     /// The address of the current agent.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
-        self.addresses[self.at % self.addresses.len()]
+        self.addresses[self.agent_index % self.addresses.len()]
     }
 
     /// Waits for an event that satisfies `predicate`.
     ///
     /// # Errors
     /// The deadline passed, or the rollout ended before.
-    pub async fn until(&mut self, what: &str, predicate: impl Fn(&v1::Event) -> bool) -> Result<v1::Event> {
+    pub async fn wait_for_event(
+        &mut self,
+        description: &str,
+        predicate: impl Fn(&v1::Event) -> bool,
+    ) -> Result<v1::Event> {
         let search = async {
             loop {
                 match self.next().await? {
                     Item::Event(event) if predicate(&event) => return Ok(event),
-                    Item::Ended(ended) => bail!("the rollout ended before {what}: {ended:#?}"),
+                    Item::Ended(ended) => bail!("the rollout ended before {description}: {ended:#?}"),
                     _ => (),
                 }
             }
         };
-        let found = timeout(WAIT_TIMEOUT, search).await;
-        found.unwrap_or_else(|_| {
-            Err(missed_deadline(format!("waited {WAIT_TIMEOUT:?} until {what}; seen: {}", self.seen())))
+        let result = timeout(WAIT_TIMEOUT, search).await;
+        result.unwrap_or_else(|_| {
+            Err(missed_deadline(format!(
+                "waited {WAIT_TIMEOUT:?} until {description}; seen: {}",
+                self.event_log()
+            )))
         })
     }
 
     /// Waits until any host reaches `phase`, and returns that host.
-    pub async fn until_phase(&mut self, phase: v1::HostPhase) -> Result<String> {
+    pub async fn wait_for_phase(&mut self, phase: v1::HostPhase) -> Result<String> {
         let moved = |event: &v1::Event| matches!(&event.detail, Some(v1::event::Detail::HostMoved(moved)) if moved.to() == phase);
-        let event = self.until(&format!("a host was {}", phase.as_str_name()), moved).await?;
+        let event = self.wait_for_event(&format!("a host was {}", phase.as_str_name()), moved).await?;
         event.host.context("the event has no host")
     }
 
     /// Waits for the end.
-    pub async fn ended(&mut self) -> Result<v1::Ended> {
+    pub async fn wait_for_end(&mut self) -> Result<v1::Ended> {
         let search = async {
             loop {
                 if let Item::Ended(ended) = self.next().await? {
@@ -77,13 +84,13 @@ impl Follower {
                 }
             }
         };
-        let found = timeout(WAIT_TIMEOUT * 2, search).await;
+        let result = timeout(WAIT_TIMEOUT * 2, search).await;
         let rollout = self.rollout;
-        found.unwrap_or_else(|_| {
+        result.unwrap_or_else(|_| {
             Err(missed_deadline(format!(
                 "waited {:?} until rollout {rollout} ended; seen: {}",
                 WAIT_TIMEOUT * 2,
-                self.seen()
+                self.event_log()
             )))
         })
     }
@@ -102,8 +109,8 @@ impl Follower {
                 Ok(Some(_)) => bail!("empty watch message"),
                 Ok(None) | Err(_) => {
                     self.stream = None;
-                    self.at += 1;
-                    self.resumed += 1;
+                    self.agent_index += 1;
+                    self.failovers += 1;
                 }
             }
         }
@@ -116,8 +123,8 @@ impl Follower {
                 self.events.push(event.clone());
             }
             Item::Gap(_) => self.gaps += 1,
-            Item::Picture(picture) => {
-                let holds = picture.services.iter().flat_map(|service| &service.holds);
+            Item::Picture(status) => {
+                let holds = status.services.iter().flat_map(|service| &service.holds);
                 self.holds.extend(holds.map(|hold| hold.name.clone()));
             }
             Item::Ended(_) => (),
@@ -131,7 +138,7 @@ impl Follower {
         match call.await {
             Ok(stream) => self.stream = Some(stream),
             Err(_) => {
-                self.at += 1;
+                self.agent_index += 1;
                 sleep(std::time::Duration::from_millis(50)).await;
             }
         }
@@ -139,7 +146,7 @@ impl Follower {
 
     /// The events so far, for failure messages.
     #[must_use]
-    pub fn seen(&self) -> String {
+    pub fn event_log(&self) -> String {
         let line = |event: &v1::Event| {
             format!("\n  {} {}: {}", event.host.as_deref().unwrap_or("-"), event.kind, event.text)
         };

@@ -7,8 +7,8 @@
 //! **Modification times.** Web servers send a file's mtime as `Last-Modified`, and many return 304 to a client that has
 //! a later one. With preserved or fixed mtimes, caches would keep serving the bad page after a rollback. So when a
 //! service switches to a release, its files get the current time, at least one second later than any previous switch.
-//! This includes files that are hard-linked to other releases, because a URL may now lead to another unchanged file.
-//! Restarting the same release keeps the mtimes, so caches stay valid.
+//! Even unchanged files that are hard-linked to other releases get the new time, because the release may serve such a
+//! file at a URL that had different content before. Restarting the same release keeps the mtimes, so caches stay valid.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,12 +32,13 @@ use crate::{
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub(crate) struct Uses {
+pub(crate) struct ReleaseUsage {
     /// The uid of each service that uses a release.
     #[serde(default)]
     pub(crate) readers: BTreeMap<ReleaseId, BTreeMap<ServiceName, u32>>,
     #[serde(default)]
-    begun: BTreeMap<ServiceName, LastStart>,
+    #[serde(rename = "begun")]
+    last_starts: BTreeMap<ServiceName, LastStart>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,7 +48,7 @@ struct LastStart {
     at_secs: i64,
 }
 
-impl Uses {
+impl ReleaseUsage {
     /// A corrupt file is treated as empty, because each service start rewrites its own entries.
     pub(crate) fn read(path: &Path) -> Result<Self, StoreError> {
         match fs::read(path) {
@@ -57,8 +58,9 @@ impl Uses {
         }
     }
 
-    /// Skips fsync to keep starts fast. A journaling file system flushes the file with the keeper's record, which is written
-    /// next. On other file systems, a rollback right after a power loss may keep the old mtimes.
+    /// Skips fsync to keep starts fast. Starting the service syncs the keeper's record right afterwards, which on a
+    /// journaling file system also flushes this file. On other file systems, a rollback right after a power loss may
+    /// keep the old mtimes.
     pub(crate) fn write(&self, path: &Path) -> Result<(), StoreError> {
         let text = serde_json::to_vec(self).expect("names and numbers are JSON");
         let temp_path = path.with_extension("new");
@@ -93,23 +95,28 @@ impl Uses {
         let Some(readers) = self.readers.get(release).filter(|readers| !readers.is_empty()) else {
             return false;
         };
-        // A service without a record may run as root.
-        let mut running = self.begun.iter().filter(|(_, last)| last.release == *release);
+        // A running service whose uid is not recorded may be root, so it counts as a writer.
+        let mut running = self.last_starts.iter().filter(|(_, last)| last.release == *release);
         running.all(|(service, _)| readers.contains_key(service)) && !self.has_writer(release)
     }
 
     pub(crate) fn last_started(&self, service: &ServiceName) -> Option<&ReleaseId> {
-        self.begun.get(service).map(|last| &last.release)
+        self.last_starts.get(service).map(|last| &last.release)
     }
 
     /// Records a start. Returns the new mtime in Unix seconds, or `None` if the service last ran the same release.
-    pub(crate) fn begin(&mut self, release: &ReleaseId, service: &ServiceName, now_secs: i64) -> Option<i64> {
-        if self.begun.get(service).is_some_and(|last| last.release == *release) {
+    pub(crate) fn record_start(
+        &mut self,
+        release: &ReleaseId,
+        service: &ServiceName,
+        now_secs: i64,
+    ) -> Option<i64> {
+        if self.last_starts.get(service).is_some_and(|last| last.release == *release) {
             return None;
         }
-        let last = self.begun.values().map(|begun| begun.at_secs).max();
+        let last = self.last_starts.values().map(|start| start.at_secs).max();
         let at_secs = last.map_or(now_secs, |last| now_secs.max(last + 1));
-        self.begun.insert(service.clone(), LastStart { release: release.clone(), at_secs });
+        self.last_starts.insert(service.clone(), LastStart { release: release.clone(), at_secs });
         Some(at_secs)
     }
 
@@ -121,7 +128,7 @@ impl Uses {
     }
 }
 
-/// Root can write to any file, and the agent's user owns those of the releases.
+/// Whether this uid can modify staged releases: root can, and so can the agent's user, which owns the files.
 fn can_write(user: u32) -> bool {
     user == 0 || user == rustix::process::geteuid().as_raw()
 }
@@ -129,22 +136,22 @@ fn can_write(user: u32) -> bool {
 /// Restricts the release's private entries to `users`, root and the agent.
 pub(crate) fn grant(root: &Path, listing: &Listing, users: &BTreeSet<u32>) -> Result<(), StoreError> {
     let users: Vec<u32> = users.iter().copied().filter(|user| !can_write(*user)).collect();
-    listing.0.iter().filter(|listed| listed.is_private()).try_for_each(|listed| {
-        let path = root.join(&listed.path);
-        if users.is_empty() { clear_acl(&path, listed) } else { set_acl(&path, listed, &users) }
+    listing.0.iter().filter(|entry| entry.is_private()).try_for_each(|entry| {
+        let path = root.join(&entry.path);
+        if users.is_empty() { clear_acl(&path, entry) } else { set_acl(&path, entry, &users) }
     })
 }
 
-fn clear_acl(path: &Path, listed: &ListingEntry) -> Result<(), StoreError> {
+fn clear_acl(path: &Path, entry: &ListingEntry) -> Result<(), StoreError> {
     match rustix::fs::lremovexattr(path, acl::XATTR) {
         Ok(()) | Err(Errno::NODATA | Errno::OPNOTSUPP) => (),
         Err(error) => return Err(StoreError::io("close", path)(error.into())),
     }
-    fs::set_permissions(path, Permissions::from_mode(listed.mode())).map_err(StoreError::io("close", path))
+    fs::set_permissions(path, Permissions::from_mode(entry.mode())).map_err(StoreError::io("close", path))
 }
 
-fn set_acl(path: &Path, listed: &ListingEntry, users: &[u32]) -> Result<(), StoreError> {
-    let list = Acl::shared(listed.owner_bits(), listed.others, users).encode();
+fn set_acl(path: &Path, entry: &ListingEntry, users: &[u32]) -> Result<(), StoreError> {
+    let list = Acl::shared(entry.owner_bits(), entry.other_bits, users).encode();
     rustix::fs::lsetxattr(path, acl::XATTR, &list, XattrFlags::empty()).map_err(|error| match error {
         Errno::OPNOTSUPP => StoreError::AclUnsupported { path: path.to_owned(), user: users[0] },
         error => StoreError::io("let the service read", path)(error.into()),
@@ -157,7 +164,7 @@ pub(crate) fn set_mtimes(root: &Path, listing: &Listing, at_secs: i64) -> Result
         last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT },
         last_modification: Timespec { tv_sec: at_secs, tv_nsec: 0 },
     };
-    let paths = listing.0.iter().map(|listed| root.join(&listed.path));
+    let paths = listing.0.iter().map(|entry| root.join(&entry.path));
     paths.chain([root.to_owned()]).try_for_each(|path: PathBuf| {
         rustix::fs::utimensat(CWD, &path, &times, AtFlags::SYMLINK_NOFOLLOW)
             .map_err(|error| StoreError::io("set the modification time of", path)(error.into()))

@@ -38,7 +38,7 @@ pub(super) struct Disk {
 struct Shared {
     /// The content visible to reads.
     image: Vec<u8>,
-    done: Vec<Op>,
+    ops: Vec<Op>,
     /// If set, flushes from all other threads block.
     holder: Option<ThreadId>,
     /// The number of blocked flushes.
@@ -46,7 +46,7 @@ struct Shared {
 }
 
 impl Disk {
-    pub(super) fn of(image: Vec<u8>) -> Self {
+    pub(super) fn from_image(image: Vec<u8>) -> Self {
         let shared = Shared { image, ..Shared::default() };
         Self { shared: Arc::new((Mutex::new(shared), Condvar::new())) }
     }
@@ -57,17 +57,17 @@ impl Disk {
 
     /// The number of operations so far.
     pub(super) fn position(&self) -> usize {
-        self.lock().done.len()
+        self.lock().ops.len()
     }
 
-    pub(super) fn done(&self) -> Vec<Op> {
-        self.lock().done.clone()
+    pub(super) fn ops(&self) -> Vec<Op> {
+        self.lock().ops.clone()
     }
 
-    pub(super) fn lose_power(&self, left: Vec<u8>) {
+    pub(super) fn lose_power(&self, surviving: Vec<u8>) {
         let mut shared = self.lock();
-        shared.image.clone_from(&left);
-        shared.done.push(Op::PowerLost(left));
+        shared.image.clone_from(&surviving);
+        shared.ops.push(Op::PowerLost(surviving));
     }
 
     /// Blocks flushes from other threads until they are released.
@@ -106,13 +106,13 @@ impl StorageBackend for Disk {
         let op = Op::Resize(usize::try_from(len).map_err(io::Error::other)?);
         let mut shared = self.lock();
         apply(&mut shared.image, &op);
-        shared.done.push(op);
+        shared.ops.push(op);
         Ok(())
     }
 
     fn sync_data(&self) -> io::Result<()> {
         let mut shared = self.lock();
-        let before = shared.done.len();
+        let before = shared.ops.len();
         let me = thread::current().id();
         let is_held = |shared: &mut Shared| shared.holder.is_some_and(|holder| holder != me);
         if is_held(&mut shared) {
@@ -123,10 +123,10 @@ impl StorageBackend for Disk {
         }
         assert_eq!(
             before,
-            shared.done.len(),
-            "somebody wrote beside a flush: it is open what the flush did for that"
+            shared.ops.len(),
+            "a write ran concurrently with a flush, so its durability is undefined"
         );
-        shared.done.push(Op::Sync);
+        shared.ops.push(Op::Sync);
         Ok(())
     }
 
@@ -134,7 +134,7 @@ impl StorageBackend for Disk {
         let op = Op::Write { at: usize::try_from(offset).map_err(io::Error::other)?, bytes: data.to_vec() };
         let mut shared = self.lock();
         apply(&mut shared.image, &op);
-        shared.done.push(op);
+        shared.ops.push(op);
         Ok(())
     }
 }
@@ -144,15 +144,15 @@ fn apply(image: &mut Vec<u8>, op: &Op) {
         Op::Write { at, bytes } => put(image, *at, bytes),
         Op::Resize(len) => image.resize(*len, 0),
         Op::Sync => {}
-        Op::PowerLost(left) => image.clone_from(left),
+        Op::PowerLost(surviving) => image.clone_from(surviving),
     }
 }
 
 /// Writes into the image, discarding bytes past its end.
 fn put(image: &mut [u8], at: usize, bytes: &[u8]) {
-    let Some(position) = image.get_mut(at..) else { return };
-    let fits = bytes.len().min(position.len());
-    position[..fits].copy_from_slice(&bytes[..fits]);
+    let Some(target) = image.get_mut(at..) else { return };
+    let fits = bytes.len().min(target.len());
+    target[..fits].copy_from_slice(&bytes[..fits]);
 }
 
 /// Splits a write at sector boundaries.
@@ -174,7 +174,7 @@ pub(super) struct CrashImages<'a> {
     pending: Vec<&'a Op>,
     /// The values of `durable` and `pending` just before the last sync.
     durable_before: Vec<u8>,
-    covered: Vec<&'a Op>,
+    pending_before: Vec<&'a Op>,
 }
 
 impl<'a> CrashImages<'a> {
@@ -182,11 +182,12 @@ impl<'a> CrashImages<'a> {
         match op {
             Op::Sync => {
                 self.durable_before.clone_from(&self.durable);
-                self.covered = mem::take(&mut self.pending);
-                self.covered.iter().for_each(|op| apply(&mut self.durable, op));
+                self.pending_before = mem::take(&mut self.pending);
+                self.pending_before.iter().for_each(|op| apply(&mut self.durable, op));
             }
-            Op::PowerLost(left) => {
-                *self = Self { durable: left.clone(), durable_before: left.clone(), ..Self::default() };
+            Op::PowerLost(surviving) => {
+                *self =
+                    Self { durable: surviving.clone(), durable_before: surviving.clone(), ..Self::default() };
             }
             Op::Write { .. } | Op::Resize(_) => self.pending.push(op),
         }
@@ -225,7 +226,7 @@ impl<'a> CrashImages<'a> {
     /// A power loss on a disk that acknowledged the last flush without completing it.
     pub(super) fn lost_flush(&self, rng: &mut impl Rng) -> Vec<u8> {
         let mut image = self.durable_before.clone();
-        apply_random_subset(&mut image, &self.covered, rng);
+        apply_random_subset(&mut image, &self.pending_before, rng);
         apply_random_subset(&mut image, &self.pending, rng);
         image
     }
@@ -236,8 +237,8 @@ impl<'a> CrashImages<'a> {
         let sectors = image.len() / SECTOR;
         for _ in 0..rng.random_range(1..4) {
             // Favour the first page, where corruption does the most harm.
-            let near = if rng.random_bool(0.3) { sectors.min(8) } else { sectors };
-            let sector = rng.random_range(0..near);
+            let limit = if rng.random_bool(0.3) { sectors.min(8) } else { sectors };
+            let sector = rng.random_range(0..limit);
             let mut garbage = [0; SECTOR];
             if rng.random_bool(0.5) {
                 rng.fill(&mut garbage);
@@ -250,8 +251,8 @@ impl<'a> CrashImages<'a> {
     /// Preserves all writes, then flips bits in one byte.
     pub(super) fn flipped_bits(&self, rng: &mut impl Rng) -> Vec<u8> {
         let mut image = self.all_writes();
-        let near = if rng.random_bool(0.5) { HEADER } else { image.len() };
-        let at = rng.random_range(0..near);
+        let limit = if rng.random_bool(0.5) { HEADER } else { image.len() };
+        let at = rng.random_range(0..limit);
         image[at] ^= rng.random_range(1..=u8::MAX);
         image
     }
@@ -266,14 +267,15 @@ fn apply_random_subset(image: &mut Vec<u8>, ops: &[&Op], rng: &mut impl Rng) {
     for op in ops {
         match op {
             Op::Write { at, bytes } => {
-                let (torn, whole) = (rng.random_bool(0.5), rng.random_bool(share));
+                let torn = rng.random_bool(0.5);
+                let whole = rng.random_bool(share);
                 for (at, sector) in sectors(*at, bytes) {
                     if if torn { rng.random_bool(share) } else { whole } {
                         put(image, at, sector);
                     }
                 }
             }
-            Op::Resize(_) if 0 < resizes => {
+            Op::Resize(_) if resizes > 0 => {
                 resizes -= 1;
                 apply(image, op);
             }

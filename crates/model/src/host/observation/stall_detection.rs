@@ -1,47 +1,48 @@
-//! Detects that the agent was frozen, for example by the hypervisor, SIGSTOP or a hung disk. Unrelated to a fleet freeze.
+//! Detects that the agent was stalled, for example by the hypervisor, SIGSTOP or a hung disk. Messages call this
+//! "frozen"; it is unrelated to an operator's freeze of the fleet.
 //!
-//! Guarantees: frozen time does not count towards deadlines. The service may have been frozen too, so earlier results
+//! Guarantees: stalled time does not count towards deadlines. The service may have stalled too, so earlier results
 //! are discarded, the probe and join deadlines restart, and the service gets a grace period to recover (P6).
-//! A host that freezes repeatedly is *unstable*: its deadlines are no longer extended, so every wait ends (P10), and
+//! A host that stalls repeatedly is *unstable*: its deadlines are no longer extended, so every wait ends (P10), and
 //! its failures count as infrastructure failures.
 //!
-//! Out of scope: distinguishing a frozen agent from a frozen host.
+//! Out of scope: distinguishing a stalled agent from a stalled host.
 
 use std::time::Duration;
 
 use crate::{
     Timestamp,
     fleet::Cause,
-    host::{Freezes, Host, Step, format_duration},
+    host::{Host, Stalls, Step, format_duration},
 };
 
-/// An agent that misses a deadline by more than this counts as frozen.
-const FREEZE_THRESHOLD: Duration = Duration::from_secs(3);
-/// Interval of the timer that detects freezes. Without a timer, an agent that waits for a response would miss a freeze.
+/// An agent that misses a deadline by more than this counts as stalled.
+const STALL_THRESHOLD: Duration = Duration::from_secs(3);
+/// Interval of the timer that detects stalls. Without a timer, an agent that waits for a response would miss a stall.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
-/// The number of freezes in one step that extend its deadline. With more, the host is unstable.
+/// The number of stalls in one step that extend its deadline. With more, the host is unstable.
 const MAX_EXTENSIONS: u32 = 5;
-/// Between changes, the freeze count is reset after this long without a freeze.
+/// Between changes, the stall count is reset after this long without a stall.
 const RESET_AFTER: Duration = Duration::from_secs(600);
 
-impl Freezes {
-    /// Records a freeze. Returns whether it extends the deadline.
-    pub(crate) fn count(&mut self, gap: Duration) -> bool {
+impl Stalls {
+    /// Records a stall. Returns whether it extends the deadline.
+    pub(crate) fn record(&mut self, gap: Duration) -> bool {
         (self.times, self.length) = (self.times.saturating_add(1), self.length.saturating_add(gap));
         !self.are_too_many()
     }
 
-    /// Whether the host froze too often for failures to be attributed to the release.
+    /// Whether the host stalled too often for failures to be attributed to the release.
     pub(crate) fn are_too_many(&self) -> bool {
-        MAX_EXTENSIONS < self.times
+        self.times > MAX_EXTENSIONS
     }
 
-    /// Whether to persist the count. Once the host is unstable, further freezes change nothing.
+    /// Whether to persist the count. Once the host is unstable, further stalls change nothing.
     fn should_persist(&self) -> bool {
         self.times <= MAX_EXTENSIONS + 1
     }
 
-    /// A message suffix with the number and total duration of freezes. Empty if there were none.
+    /// A message suffix with the number and total duration of stalls. Empty if there were none.
     pub(crate) fn suffix(&self) -> String {
         let length = format_duration(self.length);
         match self.times {
@@ -52,11 +53,11 @@ impl Freezes {
     }
 }
 
-/// The freezes during the current wait.
+/// The stalls during the current wait.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct FreezeState {
-    counted: Freezes,
-    /// The end of the most recent freeze.
+pub(crate) struct StallState {
+    stalls: Stalls,
+    /// The end of the most recent stall.
     last: Option<Timestamp>,
     unstable_since: Option<Timestamp>,
     /// The start of the service's grace period.
@@ -65,7 +66,7 @@ pub(crate) struct FreezeState {
     soak_paused_at: Option<Timestamp>,
 }
 
-impl FreezeState {
+impl StallState {
     pub(crate) fn soak_paused_at(&self) -> Option<Timestamp> {
         self.soak_paused_at
     }
@@ -76,10 +77,11 @@ impl FreezeState {
     }
 
     /// Restores the state from the ledger after an agent restart.
-    pub(crate) fn resumed(counted: Freezes, now: Timestamp) -> Self {
-        let (too_many, none) = (counted.are_too_many(), counted.times == 0);
+    pub(crate) fn resumed(stalls: Stalls, now: Timestamp) -> Self {
+        let too_many = stalls.are_too_many();
+        let none = stalls.times == 0;
         Self {
-            counted,
+            stalls,
             unstable_since: too_many.then_some(now),
             grace_since: (!too_many && !none).then_some(now),
             ..Self::default()
@@ -87,7 +89,7 @@ impl FreezeState {
     }
 
     /// The state for the next wait. Only the grace period carries over.
-    pub(crate) fn carried(self) -> Self {
+    pub(crate) fn carry_over(self) -> Self {
         Self { grace_since: self.grace_since, ..Self::default() }
     }
 
@@ -97,13 +99,13 @@ impl FreezeState {
     }
 
     /// Whether a failure does not count against the release: the grace period is running, or the host is unstable.
-    pub(crate) fn excuses_release(&self, limit: Duration, now: Timestamp) -> bool {
+    pub(crate) fn exempts_release(&self, limit: Duration, now: Timestamp) -> bool {
         self.unstable_since.is_some() || self.in_grace_period(limit, now)
     }
 
-    /// Returns `cause`, or an infrastructure failure if a freeze may explain the failure.
+    /// Returns `cause`, or an infrastructure failure if a stall may explain the failure.
     pub(crate) fn attribute(&self, cause: Cause, limit: Duration, now: Timestamp) -> Cause {
-        if self.excuses_release(limit, now) { Cause::Surroundings } else { cause }
+        if self.exempts_release(limit, now) { Cause::Infrastructure } else { cause }
     }
 
     pub(crate) fn is_unstable_for(&self, length: Duration, now: Timestamp) -> bool {
@@ -111,50 +113,53 @@ impl FreezeState {
     }
 
     pub(crate) fn suffix(&self) -> String {
-        self.counted.suffix()
+        self.stalls.suffix()
     }
 }
 
 impl Host {
-    /// The next wake-up for freeze detection.
+    /// The next wake-up for stall detection.
     pub(crate) fn heartbeat(&self) -> Option<Timestamp> {
         let is_monitoring = self.ledger.change.is_some() || self.ledger.serving.is_some();
-        (is_monitoring && self.seen.observed.is_some()).then(|| self.at + HEARTBEAT_INTERVAL)
+        (is_monitoring && self.latest.observed.is_some()).then(|| self.last_event_at + HEARTBEAT_INTERVAL)
     }
 
-    /// Whether the agent has missed its deadline by more than [`FREEZE_THRESHOLD`].
-    pub(crate) fn was_frozen(&self, now: Timestamp) -> bool {
-        let is_missed = |due| FREEZE_THRESHOLD < now.since(due);
-        // Every deadline is later than the last event, so most events need not compute it.
-        self.seen.observed.is_some() && is_missed(self.at) && self.deadline().is_some_and(is_missed)
+    /// Whether the agent has missed its deadline by more than [`STALL_THRESHOLD`].
+    pub(crate) fn has_stalled(&self, now: Timestamp) -> bool {
+        let is_missed = |due| now.since(due) > STALL_THRESHOLD;
+        // Every deadline is later than the last event, so checking that event first usually avoids `deadline()`.
+        self.latest.observed.is_some()
+            && is_missed(self.last_event_at)
+            && self.deadline().is_some_and(is_missed)
     }
 
     /// Discounts the time since the last event, and discards earlier results. Must run before the next event is handled,
     /// because that may be a stale response. An unstable host keeps its deadlines and results.
-    pub(crate) fn on_freeze(&mut self, now: Timestamp) {
-        let gap = now.since(self.at);
+    pub(crate) fn on_stall(&mut self, now: Timestamp) {
+        let gap = now.since(self.last_event_at);
         self.extend_migration_deadline(gap);
         let step = self.step();
-        let frozen = &mut self.wait.frozen;
-        frozen.last = Some(now);
-        let renewed = frozen.counted.count(gap);
-        let counted = frozen.counted;
-        if !renewed {
-            frozen.unstable_since.get_or_insert(now);
-            let soaks = step == Some(Step::Soaking) && frozen.soak_paused_at.is_none();
+        let state = &mut self.wait.stalls;
+        state.last = Some(now);
+        let extends_deadline = state.stalls.record(gap);
+        let stalls = state.stalls;
+        if !extends_deadline {
+            state.unstable_since.get_or_insert(now);
+            let soaks = step == Some(Step::Soaking) && state.soak_paused_at.is_none();
             if soaks || step == Some(Step::Settling) {
-                // These are minimum durations. Unobserved time does not count as soaked, and in-flight work made no progress.
+                // Even an unstable host must soak and settle in full. During the stall, the service was not observed and
+                // its in-flight work made no progress.
                 self.wait.skip(gap);
             }
             self.log(format!(
                 "frozen for {} once more: too often for that time not to count",
                 format_duration(gap)
             ));
-            return self.persist_freezes(counted);
+            return self.persist_stalls(stalls);
         }
-        frozen.grace_since = Some(now);
+        state.grace_since = Some(now);
         if step == Some(Step::Soaking) {
-            frozen.soak_paused_at = frozen.soak_paused_at.map(|since| since + gap).or(Some(now));
+            state.soak_paused_at = state.soak_paused_at.map(|since| since + gap).or(Some(now));
         }
         self.log(format!("frozen for {}: that time does not count", format_duration(gap)));
         self.wait.skip(gap);
@@ -162,30 +167,30 @@ impl Host {
             self.restart_deadline(now);
         }
         self.restart_checks(now);
-        self.persist_freezes(counted);
+        self.persist_stalls(stalls);
     }
 
-    /// Persists the count. Otherwise agent restarts would let freezes extend a deadline forever.
-    fn persist_freezes(&mut self, counted: Freezes) {
+    /// Persists the count. Otherwise agent restarts would let stalls extend a deadline forever.
+    fn persist_stalls(&mut self, stalls: Stalls) {
         if self.ledger.change.is_some()
-            && counted.should_persist()
+            && stalls.should_persist()
             && let Some(change) = &mut self.ledger_mut().change
         {
-            change.frozen = counted;
+            change.stalls = stalls;
         }
     }
 
-    /// Resets the freeze count of a steady host after a quiet period.
-    pub(crate) fn expire_freezes(&mut self, now: Timestamp) {
+    /// Resets the stall count of a steady host after a quiet period.
+    pub(crate) fn expire_stalls(&mut self, now: Timestamp) {
         let quiet = RESET_AFTER.max(self.policy().deadlines.healthy);
-        if self.wait.frozen.last.is_some_and(|last| quiet <= now.since(last)) {
-            self.wait.frozen = FreezeState::default();
+        if self.wait.stalls.last.is_some_and(|last| quiet <= now.since(last)) {
+            self.wait.stalls = StallState::default();
         }
     }
 
     /// Restarts the step's deadline, in memory and in the ledger.
     fn restart_deadline(&mut self, now: Timestamp) {
-        (self.wait.began, self.wait.before, self.wait.checkpoint) = (now, Duration::ZERO, now);
+        (self.wait.began, self.wait.prior_elapsed, self.wait.checkpoint) = (now, Duration::ZERO, now);
         if let Some(change) = &mut self.ledger_mut().change {
             change.elapsed = Duration::ZERO;
         }
@@ -196,9 +201,9 @@ impl Host {
         let wait = &mut self.wait;
         (wait.probe_passes, wait.probe_failures, wait.probe_error) = (0, 0, None);
         (wait.readings, wait.not_in_service, wait.total_not_in_service) = (0, 0, 0);
-        wait.standing_ok = false;
+        wait.health_query_ok = false;
         (wait.probed_at, wait.read_at) = (None, None);
-        for call in [&mut self.calls.probe, &mut self.calls.standing] {
+        for call in [&mut self.calls.probe, &mut self.calls.target_health] {
             if call.is_active() {
                 call.reset();
                 call.schedule(now);
@@ -208,28 +213,28 @@ impl Host {
         self.calls.observe.restart_failure_timer(now);
     }
 
-    /// Pauses the soak timer while the host is recovering from a freeze or is out of service, and resumes it afterwards.
+    /// Pauses the soak timer while the host is recovering from a stall or is out of service, and resumes it afterwards.
     pub(crate) fn update_soak_timer(&mut self, now: Timestamp) {
         if self.step() != Some(Step::Soaking) {
             return;
         }
-        let healthy = !self.setup.probe || 0 < self.wait.probe_passes;
+        let healthy = !self.setup.probe || self.wait.probe_passes > 0;
         let has_recovered = healthy && self.is_in_service();
         let deadlines = &self.policy().deadlines;
-        let excused = self.wait.frozen.in_grace_period(deadlines.healthy.max(deadlines.join), now);
-        let has_left = 0 < self.wait.not_in_service;
-        let should_pause = excused || has_left;
-        match self.wait.frozen.soak_paused_at {
+        let in_grace = self.wait.stalls.in_grace_period(deadlines.healthy.max(deadlines.join), now);
+        let has_left = self.wait.not_in_service > 0;
+        let should_pause = in_grace || has_left;
+        match self.wait.stalls.soak_paused_at {
             Some(since) if has_recovered => {
                 self.wait.began = self.wait.began + now.since(since);
-                self.wait.frozen.soak_paused_at = None;
+                self.wait.stalls.soak_paused_at = None;
             }
             // Only the time up to the last in-service reading counts as soaked.
             Some(since) => {
-                self.wait.frozen.soak_paused_at = Some(since.min(self.wait.last_in_service()));
+                self.wait.stalls.soak_paused_at = Some(since.min(self.wait.last_in_service()));
             }
-            None if !has_recovered && should_pause && self.wait.frozen.unstable_since.is_none() => {
-                self.wait.frozen.soak_paused_at =
+            None if !has_recovered && should_pause && self.wait.stalls.unstable_since.is_none() => {
+                self.wait.stalls.soak_paused_at =
                     Some(if has_left { self.wait.last_in_service() } else { now });
             }
             None => {}
@@ -247,33 +252,33 @@ mod tests {
 
     const LIMIT: Duration = Duration::from_secs(60);
 
-    fn resumed(times: u32) -> FreezeState {
-        FreezeState::resumed(Freezes { times, length: Duration::from_secs(9) }, Timestamp(1_000))
+    fn resumed(times: u32) -> StallState {
+        StallState::resumed(Stalls { times, length: Duration::from_secs(9) }, Timestamp(1_000))
     }
 
     #[test]
-    fn restarted_agent_restores_the_freeze_state() {
+    fn restarted_agent_restores_the_stall_state() {
         let now = Timestamp(1_000);
-        let over = Timestamp(1_000) + LIMIT;
+        let at_limit = Timestamp(1_000) + LIMIT;
         let never = resumed(0);
         let once = resumed(1);
         let too_often = resumed(MAX_EXTENSIONS + 1);
         assert_eq!(never.attribute(Cause::Release, LIMIT, now), Cause::Release);
         assert!(
-            once.in_grace_period(LIMIT, now) && !once.in_grace_period(LIMIT, over),
+            once.in_grace_period(LIMIT, now) && !once.in_grace_period(LIMIT, at_limit),
             "the grace period ends at the limit"
         );
-        assert_eq!(once.attribute(Cause::Release, LIMIT, now), Cause::Surroundings);
-        assert_eq!(once.attribute(Cause::Release, LIMIT, over), Cause::Release);
-        assert!(!once.is_unstable_for(Duration::ZERO, over) && !once.needs_fast_polling());
+        assert_eq!(once.attribute(Cause::Release, LIMIT, now), Cause::Infrastructure);
+        assert_eq!(once.attribute(Cause::Release, LIMIT, at_limit), Cause::Release);
+        assert!(!once.is_unstable_for(Duration::ZERO, at_limit) && !once.needs_fast_polling());
         assert!(!too_often.in_grace_period(LIMIT, now), "no grace period is left");
-        assert_eq!(too_often.attribute(Cause::Release, LIMIT, over), Cause::Surroundings);
-        assert!(too_often.is_unstable_for(LIMIT, over) && !too_often.is_unstable_for(LIMIT, now));
+        assert_eq!(too_often.attribute(Cause::Release, LIMIT, at_limit), Cause::Infrastructure);
+        assert!(too_often.is_unstable_for(LIMIT, at_limit) && !too_often.is_unstable_for(LIMIT, now));
     }
 
     #[test]
-    fn freezes_are_persisted_until_the_limit_is_exceeded() {
-        let persists = |times| Freezes { times, length: Duration::ZERO }.should_persist();
+    fn stalls_are_persisted_until_the_limit_is_exceeded() {
+        let persists = |times| Stalls { times, length: Duration::ZERO }.should_persist();
         assert!(persists(1) && persists(MAX_EXTENSIONS + 1));
         assert!(!persists(MAX_EXTENSIONS + 2));
     }

@@ -4,8 +4,8 @@ use super::{process::running, *};
 use crate::{
     fleet::Order,
     host::{
-        Change, Observation, Other, Phase, Process, Retirement, RevertReason, Side, Sides, Step,
-        change::WayBack::{self, Barred, Empty, Rejoin, Restart, StillServing, Unlisted},
+        Change, Observation, OtherSideRelease, Phase, Process, Retirement, RevertReason, Side, Sides, Step,
+        change::RevertPath::{self, Barred, Empty, Rejoin, Restart, StillServing, Unlisted},
     },
 };
 
@@ -16,26 +16,27 @@ enum Condition {
     OldProcessDied,
     WasOutOfService,
     FirstOverlap,
-    TurnedBack,
+    Reverting,
     Quarantined,
     GrantLacksOld,
     NeverServed,
 }
 
-fn way_back(order: Order, conditions: &[Condition]) -> WayBack {
+fn revert_path(order: Order, conditions: &[Condition]) -> RevertPath {
     let mut world = serving(Setup { beside: Some(81), ..WITH_BALANCER }, Some("a"));
     let mut observed = world.observed();
     let host = &mut world.host;
     host.begin(grant(5, Some("a"), Some("b")), false, world.now);
     let mut change = Change { order, ..host.ledger.change.clone().unwrap() };
-    let mut old = Other { release: release("a").id, secrets: None, step: Retirement::Serving, warm: true };
+    let mut old =
+        OtherSideRelease { release: release("a").id, secrets: None, step: Retirement::Serving, warm: true };
     for condition in conditions {
         match condition {
             Condition::OldSideIs(step) => old.step = *step,
             Condition::OldProcessDied => observed.process = Process::Stopped,
             Condition::WasOutOfService => host.watch.availability = Some(Availability::Out),
             Condition::FirstOverlap => change.first_overlap = true,
-            Condition::TurnedBack => {
+            Condition::Reverting => {
                 change.phase = Phase::Reverting { step: Step::Leaving, why: RevertReason::Failed }
             }
             Condition::Quarantined => change.fallback = false,
@@ -45,11 +46,11 @@ fn way_back(order: Order, conditions: &[Condition]) -> WayBack {
     }
     if !order.replaces() {
         let new = Observation { process: running(release("b").id, fence(5), 20, 0), ..observed.clone() };
-        observed = observed.with(new);
+        observed = observed.with_side_b(new);
         host.ledger.sides = Some(Sides { port: 81, front: Side::B, other: Some(old) });
     }
-    host.seen.observed = Some(observed);
-    host.way_back(&change)
+    host.latest.observed = Some(observed);
+    host.revert_path(&change)
 }
 
 #[test]
@@ -57,7 +58,7 @@ fn rollback_target_depends_on_state_and_order() {
     let old = fence(1);
     let barred = |survivor, serving| Barred { survivor, serving };
     // Columns: the state, the expected result with `Replace`, and the expected result with `Beside` and `Trial`.
-    let table: &[(&[Condition], WayBack, WayBack)] = &[
+    let table: &[(&[Condition], RevertPath, RevertPath)] = &[
         (&[], Restart, StillServing(old)),
         (&[Condition::WasOutOfService], Restart, Rejoin(old)),
         (&[Condition::OldSideIs(Retirement::Leaving)], Restart, Rejoin(old)),
@@ -65,7 +66,7 @@ fn rollback_target_depends_on_state_and_order() {
         (&[Condition::FirstOverlap, Condition::OldSideIs(Retirement::Idle)], Restart, Rejoin(old)),
         (&[Condition::FirstOverlap, Condition::OldSideIs(Retirement::Stopping)], Restart, Restart),
         (&[Condition::OldProcessDied], Restart, Restart),
-        (&[Condition::TurnedBack], Restart, Restart),
+        (&[Condition::Reverting], Restart, Restart),
         (&[Condition::Quarantined], barred(None, false), barred(Some(old), true)),
         (
             &[Condition::Quarantined, Condition::OldSideIs(Retirement::Idle)],
@@ -81,7 +82,7 @@ fn rollback_target_depends_on_state_and_order() {
         for (order, expected) in
             [(Order::Replace, replace), (Order::Beside, overlap), (Order::Trial, overlap)]
         {
-            assert_eq!(way_back(order, conditions), expected, "{order:?} with {conditions:?}");
+            assert_eq!(revert_path(order, conditions), expected, "{order:?} with {conditions:?}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Freezes during a change, of the whole host or of the agent alone.
+//! Stalls during a change: the whole host or only the agent stops running for a while.
 
 use super::{
     process::{Behaviour, HEALTHY},
@@ -6,8 +6,8 @@ use super::{
 };
 use crate::fleet::{Cause, MigrationEnd, Report};
 
-/// Runs a change to `phase`, freezes the agent for `length`, and runs the change to its end.
-fn frozen(phase: PhaseKind, length: Duration, behaviour: Behaviour) -> World {
+/// Runs a change to `phase`, stalls the agent for `length`, and runs the change to its end.
+fn run_with_stall(phase: PhaseKind, length: Duration, behaviour: Behaviour) -> World {
     let mut world = run_to(phase, behaviour);
     world.now = world.now + length;
     run_to_end(&mut world);
@@ -32,7 +32,7 @@ pub(super) fn run_to_end(world: &mut World) {
 }
 
 pub(super) fn assert_changed(world: &World, case: &str) {
-    assert_eq!(world.acts, ["leave", "stop", "start b", "join"], "{case}: {:?}", world.report_names());
+    assert_eq!(world.actions, ["leave", "stop", "start b", "join"], "{case}: {:?}", world.report_names());
     assert_eq!(world.report_count("changed"), 1, "{case}: {:?}", world.report_names());
 }
 
@@ -46,7 +46,7 @@ pub(super) fn failure_cause(world: &World) -> Cause {
 }
 
 #[test]
-fn deadline_during_a_freeze_does_not_fail_the_change() {
+fn deadline_during_a_stall_does_not_fail_the_change() {
     let phases = [
         PhaseKind::Draining,
         PhaseKind::Stopping,
@@ -57,38 +57,41 @@ fn deadline_during_a_freeze_does_not_fail_the_change() {
     ];
     for phase in phases {
         for length in [1, 10, 59, 61, 400, 3_600] {
-            assert_changed(&frozen(phase, secs(length), HEALTHY), &format!("{phase:?} for {length} s"));
+            assert_changed(
+                &run_with_stall(phase, secs(length), HEALTHY),
+                &format!("{phase:?} for {length} s"),
+            );
         }
     }
 }
 
 #[test]
-fn freeze_renews_the_health_deadline() {
-    // The service needs 50 s of its 60 s deadline to become healthy, and freezes after 40 s.
-    let slow = Behaviour { healthy: Some(secs(50)), ..HEALTHY };
+fn stall_renews_the_health_deadline() {
+    // The service needs 50 s of its 60 s deadline to become healthy, and stalls after 40 s.
+    let slow = Behaviour { healthy_after: Some(secs(50)), ..HEALTHY };
     for length in [10, 61, 3_600] {
         let mut world = run_to(PhaseKind::Probing, slow);
         world.run(secs(40));
-        world.freeze(secs(length), secs(0));
+        world.stall(secs(length), secs(0));
         let started = world.now;
         run_to_end(&mut world);
-        assert_changed(&world, &format!("frozen for {length} s"));
+        assert_changed(&world, &format!("stalled for {length} s"));
         assert!(started + secs(10) <= world.now);
     }
 }
 
 #[test]
-fn balancer_lag_after_a_freeze_is_tolerated() {
-    // The freeze comes late in the join deadline of 120 s.
-    let slow = Behaviour { in_service: Some(secs(110)), ..HEALTHY };
-    for (phase, behaviour, later) in
+fn balancer_lag_after_a_stall_is_tolerated() {
+    // In the `Joining` case, the stall comes 100 s into the join deadline of 120 s.
+    let slow = Behaviour { in_service_after: Some(secs(110)), ..HEALTHY };
+    for (phase, behaviour, delay_secs) in
         [(PhaseKind::Joining, slow, 100), (PhaseKind::Soaking, HEALTHY, 3), (PhaseKind::Soaking, HEALTHY, 0)]
     {
         for length in [10, 3_600] {
             for unhealthy_secs in [10, 60, 110] {
                 let mut world = run_to(phase, behaviour);
-                world.run(secs(later));
-                world.freeze(secs(length), secs(unhealthy_secs));
+                world.run(secs(delay_secs));
+                world.stall(secs(length), secs(unhealthy_secs));
                 run_to_end(&mut world);
                 let case = format!("{phase:?} for {length} s, unhealthy for {unhealthy_secs} s more");
                 assert_changed(&world, &case);
@@ -100,10 +103,10 @@ fn balancer_lag_after_a_freeze_is_tolerated() {
 }
 
 #[test]
-fn bad_release_still_fails_after_a_freeze() {
-    let never_healthy = Behaviour { healthy: None, ..HEALTHY };
+fn bad_release_still_fails_after_a_stall() {
+    let never_healthy = Behaviour { healthy_after: None, ..HEALTHY };
     for length in [1, 61, 3_600] {
-        let world = frozen(PhaseKind::Probing, secs(length), never_healthy);
+        let world = run_with_stall(PhaseKind::Probing, secs(length), never_healthy);
         assert_eq!(world.running(), Some("a"));
         assert_eq!(
             (world.report_count("failed"), failure_cause(&world)),
@@ -114,7 +117,7 @@ fn bad_release_still_fails_after_a_freeze() {
     }
     for phase in [PhaseKind::Joining, PhaseKind::Soaking] {
         let mut world = run_to(phase, HEALTHY);
-        world.freeze(secs(60), secs(3_600));
+        world.stall(secs(60), secs(3_600));
         assert!(
             world.run_until(secs(150), |world| world.report_count("failed") == 1),
             "{:?}",
@@ -123,7 +126,7 @@ fn bad_release_still_fails_after_a_freeze() {
         assert_eq!(failure_cause(&world), Cause::Release, "{phase:?}");
     }
     let mut world = run_to(PhaseKind::Soaking, HEALTHY);
-    world.freeze(secs(60), secs(0));
+    world.stall(secs(60), secs(0));
     world.set_behaviour("b", never_healthy);
     assert!(
         world.run_until(secs(90), |world| world.report_count("failed") == 1),
@@ -133,14 +136,14 @@ fn bad_release_still_fails_after_a_freeze() {
 }
 
 #[test]
-fn soak_resumes_after_every_freeze() {
+fn soak_resumes_after_every_stall() {
     let mut world = run_to(PhaseKind::Soaking, HEALTHY);
     let mut awake = secs(0);
     let mut status = String::new();
     while world.host.ledger().change.is_some() {
         // The host runs for 1.5 s at a time and is unhealthy for the first 0.1 s. It polls the balancer twice a second.
         assert!(awake < secs(15), "the soak did not end: {status}");
-        world.freeze(secs(30), Duration::from_millis(100));
+        world.stall(secs(30), Duration::from_millis(100));
         world.run(Duration::from_millis(1_500));
         awake += Duration::from_millis(1_500);
         status = world.host.sighting(world.now).waits_for.unwrap_or(status);
@@ -152,36 +155,40 @@ fn soak_resumes_after_every_freeze() {
 }
 
 #[test]
-fn repeated_freezes_time_out_as_infrastructure_failure() {
-    // The host runs for 50 s of every 80 s, so it never reaches the 60 s deadline between two freezes.
-    let late = Behaviour { healthy: Some(secs(100_000)), ..HEALTHY };
-    let mut world = run_to(PhaseKind::Probing, late);
+fn repeated_stalls_time_out_as_infrastructure_failure() {
+    // The host runs for 50 s of every 80 s, so it never reaches the 60 s deadline between two stalls.
+    let never_healthy = Behaviour { healthy_after: Some(secs(100_000)), ..HEALTHY };
+    let mut world = run_to(PhaseKind::Probing, never_healthy);
     for round in 0.. {
         assert!(round < 20, "the wait did not end");
-        world.freeze(secs(30), secs(0));
+        world.stall(secs(30), secs(0));
         if world.run_until(secs(50), |world| world.report_count("failed") == 1) {
             break;
         }
     }
-    assert_eq!(failure_cause(&world), Cause::Surroundings);
+    assert_eq!(failure_cause(&world), Cause::Infrastructure);
 }
 
 #[test]
-fn every_wait_ends_despite_constant_freezes() {
+fn every_wait_ends_despite_constant_stalls() {
     // The host runs for 1 s of every 11 s, with and without agent restarts.
-    let late = Behaviour { healthy: Some(secs(100_000)), ..HEALTHY };
-    let never = Behaviour { in_service: Some(secs(100_000)), ..HEALTHY };
-    let ends = [(PhaseKind::Draining, HEALTHY), (PhaseKind::Probing, late), (PhaseKind::Joining, never)];
-    for (phase, b) in ends {
+    let never_healthy = Behaviour { healthy_after: Some(secs(100_000)), ..HEALTHY };
+    let never_in_service = Behaviour { in_service_after: Some(secs(100_000)), ..HEALTHY };
+    let cases = [
+        (PhaseKind::Draining, HEALTHY),
+        (PhaseKind::Probing, never_healthy),
+        (PhaseKind::Joining, never_in_service),
+    ];
+    for (phase, behaviour) in cases {
         for restarts in [false, true] {
-            let mut world = run_to(phase, b);
+            let mut world = run_to(phase, behaviour);
             world.drain = secs(100_000);
             let from = world.now;
             let mut round = 0_u32;
             while world.host.sighting(world.now).phase == phase {
                 round += 1;
                 assert!(round < 60, "{phase:?}: the wait did not end: {:?}", world.host.sighting(world.now));
-                world.freeze(secs(10), secs(5));
+                world.stall(secs(10), secs(5));
                 world.run(secs(1));
                 if restarts && round.is_multiple_of(3) {
                     world.crash();
@@ -190,7 +197,7 @@ fn every_wait_ends_despite_constant_freezes() {
             }
             assert!(world.now.since(from) >= secs(60), "{phase:?}: timed out early");
             if phase != PhaseKind::Draining {
-                assert_eq!(failure_cause(&world), Cause::Surroundings, "{phase:?}");
+                assert_eq!(failure_cause(&world), Cause::Infrastructure, "{phase:?}");
             }
         }
     }
@@ -198,26 +205,26 @@ fn every_wait_ends_despite_constant_freezes() {
 
 #[test]
 fn starved_soak_is_an_infrastructure_failure() {
-    // The balancer reports the host as unhealthy whenever it is not frozen.
+    // The balancer reports the host as unhealthy whenever it is not stalled.
     let mut world = run_to(PhaseKind::Soaking, HEALTHY);
     for round in 0.. {
         assert!(round < 100, "the soak did not end: {:?}", world.host.sighting(world.now));
-        world.freeze(secs(10), secs(5));
+        world.stall(secs(10), secs(5));
         if world.run_until(secs(1), |world| world.report_count("failed") == 1) {
             break;
         }
     }
-    assert_eq!(failure_cause(&world), Cause::Surroundings);
+    assert_eq!(failure_cause(&world), Cause::Infrastructure);
     assert_eq!(world.report_count("changed"), 0);
 }
 
 #[test]
-fn frozen_time_does_not_count_as_soak() {
+fn stalled_time_does_not_count_as_soak() {
     let mut world = run_to(PhaseKind::Soaking, HEALTHY);
     let mut awake = secs(0);
     while world.report_count("changed") == 0 {
         assert!(awake < secs(60), "{:?}", world.host.sighting(world.now));
-        world.freeze(secs(8), secs(0));
+        world.stall(secs(8), secs(0));
         world.run(Duration::from_millis(700));
         awake += Duration::from_millis(700);
     }
@@ -225,53 +232,54 @@ fn frozen_time_does_not_count_as_soak() {
 }
 
 #[test]
-fn frozen_time_does_not_count_as_settling() {
+fn stalled_time_does_not_count_as_settling() {
     let mut world = serving(WITH_BALANCER, Some("a"));
     world.assignment.policy.settle = secs(30);
     world.assign();
     world.change(Some("a"), Some("b"));
-    let settles = |world: &World| {
+    let is_settling = |world: &World| {
         let change = world.host.ledger().change.as_ref();
         change.is_some_and(|change| change.phase.step() == Some(crate::host::Step::Settling))
     };
-    assert!(world.run_until(secs(60), settles), "never reached Settling");
+    assert!(world.run_until(secs(60), is_settling), "never reached Settling");
     for _ in 0..10 {
         world.now = world.now + secs(9);
         world.run(secs(1));
     }
-    assert_eq!(world.acts, ["leave"], "it has run for ten seconds of thirty");
+    assert_eq!(world.actions, ["leave"], "only 10 s of the 30 s settle time should have counted");
     run_to_end(&mut world);
     assert_changed(&world, "after it has settled");
 }
 
 #[test]
 fn exit_in_grace_period_does_not_blame_the_release() {
-    let slow = Behaviour { healthy: Some(secs(50)), ..HEALTHY };
-    let waits = Behaviour { in_service: Some(secs(100)), ..HEALTHY };
-    let ended = |world: &World| world.report_count("failed") == 1;
-    for (phase, b) in [(PhaseKind::Probing, slow), (PhaseKind::Joining, waits), (PhaseKind::Soaking, HEALTHY)]
+    let slow = Behaviour { healthy_after: Some(secs(50)), ..HEALTHY };
+    let slow_to_join = Behaviour { in_service_after: Some(secs(100)), ..HEALTHY };
+    let has_failed = |world: &World| world.report_count("failed") == 1;
+    for (phase, behaviour) in
+        [(PhaseKind::Probing, slow), (PhaseKind::Joining, slow_to_join), (PhaseKind::Soaking, HEALTHY)]
     {
-        let mut world = run_to(phase, b);
-        world.freeze(secs(30), secs(0));
+        let mut world = run_to(phase, behaviour);
+        world.stall(secs(30), secs(0));
         world.run(secs(1));
         world.exit_now();
-        assert!(world.run_until(secs(5), ended), "{phase:?}: {:?}", world.report_names());
-        assert_eq!(failure_cause(&world), Cause::Surroundings, "{phase:?}");
+        assert!(world.run_until(secs(5), has_failed), "{phase:?}: {:?}", world.report_names());
+        assert_eq!(failure_cause(&world), Cause::Infrastructure, "{phase:?}");
     }
     // An exit after the grace period counts against the release.
-    let mut world = run_to(PhaseKind::Joining, waits);
-    world.freeze(secs(30), secs(0));
+    let mut world = run_to(PhaseKind::Joining, slow_to_join);
+    world.stall(secs(30), secs(0));
     world.run(secs(70));
     world.exit_now();
-    assert!(world.run_until(secs(5), ended), "{:?}", world.report_names());
+    assert!(world.run_until(secs(5), has_failed), "{:?}", world.report_names());
     assert_eq!(failure_cause(&world), Cause::Release);
 }
 
 #[test]
 fn grace_period_spans_steps() {
-    // The host freezes while joining. The balancer reports it as in service, then as unhealthy.
+    // The host stalls while joining. The balancer reports it as in service, then as unhealthy.
     let mut world = run_to(PhaseKind::Joining, HEALTHY);
-    world.freeze(secs(60), secs(0));
+    world.stall(secs(60), secs(0));
     let is_soaking = |world: &World| world.host.sighting(world.now).phase == PhaseKind::Soaking;
     assert!(world.run_until(secs(10), is_soaking), "{:?}", world.report_names());
     world.unhealthy_until = world.now + secs(20);
@@ -280,22 +288,22 @@ fn grace_period_spans_steps() {
 }
 
 #[test]
-fn freeze_adjustments_survive_an_agent_restart() {
-    // The restarted agent does not count the frozen time as soaked.
+fn stall_adjustments_survive_an_agent_restart() {
+    // The restarted agent does not count the stalled time as soaked.
     let mut world = run_to(PhaseKind::Soaking, HEALTHY);
     world.run(secs(2));
-    world.freeze(secs(600), secs(0));
+    world.stall(secs(600), secs(0));
     world.run(Duration::from_millis(200));
     world.crash();
     let started_at = world.now;
     run_to_end(&mut world);
-    assert!(started_at + secs(2) <= world.now, "frozen time counted as soak");
+    assert!(started_at + secs(2) <= world.now, "stalled time counted as soak");
     assert_changed(&world, "soaking");
-    // The renewed probe deadline survives a restart, although 58 s of 60 s had elapsed before the freeze.
-    let slow = Behaviour { healthy: Some(secs(75)), ..HEALTHY };
+    // The renewed probe deadline survives a restart, although 58 s of 60 s had elapsed before the stall.
+    let slow = Behaviour { healthy_after: Some(secs(75)), ..HEALTHY };
     let mut world = run_to(PhaseKind::Probing, slow);
     world.run(secs(58));
-    world.freeze(secs(30), secs(0));
+    world.stall(secs(30), secs(0));
     world.run(Duration::from_millis(200));
     world.crash();
     run_to_end(&mut world);
@@ -303,26 +311,26 @@ fn freeze_adjustments_survive_an_agent_restart() {
 }
 
 #[test]
-fn freeze_extends_the_migration_deadline() {
+fn stall_extends_the_migration_deadline() {
     let mut world = serving(WITH_BALANCER, Some("a"));
     world.migrate("b", 7);
     assert!(world.run_until(secs(10), |world| world.report_count("migration started") == 1));
     world.run(secs(60));
-    world.freeze(secs(3_600), secs(0));
+    world.stall(secs(3_600), secs(0));
     world.run(secs(60));
-    assert_eq!(world.acts, ["migrate b"], "frozen time counted toward the deadline");
-    assert!(!world.run_until(secs(470), |world| world.acts.contains(&"stop migration".to_owned())));
-    assert!(world.run_until(secs(20), |world| world.acts.contains(&"stop migration".to_owned())));
+    assert_eq!(world.actions, ["migrate b"], "stalled time counted toward the deadline");
+    assert!(!world.run_until(secs(470), |world| world.actions.contains(&"stop migration".to_owned())));
+    assert!(world.run_until(secs(20), |world| world.actions.contains(&"stop migration".to_owned())));
 }
 
 #[test]
-fn repeatedly_frozen_migration_ends_as_unknown() {
+fn repeatedly_stalled_migration_ends_as_unknown() {
     let mut world = serving(WITH_BALANCER, Some("a"));
     world.migrate("b", 7);
     assert!(world.run_until(secs(10), |world| world.report_count("migration started") == 1));
     for round in 0.. {
         assert!(round < 100, "the migration did not end");
-        world.freeze(secs(30), secs(0));
+        world.stall(secs(30), secs(0));
         if world.run_until(secs(2), |world| world.report_count("migration ended") == 1) {
             break;
         }
@@ -330,7 +338,7 @@ fn repeatedly_frozen_migration_ends_as_unknown() {
             world.crash();
         }
     }
-    assert!(world.acts.contains(&"stop migration".to_owned()), "{:?}", world.acts);
+    assert!(world.actions.contains(&"stop migration".to_owned()), "{:?}", world.actions);
     let end = world.reports.iter().find_map(|report| match report {
         Report::MigrationEnded { end, .. } => Some(end.clone()),
         _ => None,

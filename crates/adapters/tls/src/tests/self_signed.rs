@@ -8,7 +8,7 @@ use std::{
 use model::key::Owner;
 
 use super::*;
-use crate::{Answer, Binding, Book, Notary, OwnKey, Proof, Purpose, Sources};
+use crate::{Binding, Book, Notary, NotaryFuture, Proof, Purpose, SelfSignedKey, Sources};
 
 /// Accepts any proof of the form `NAME BINDING`, unless the name is `liar`.
 struct FakeNotary {
@@ -26,12 +26,17 @@ impl Notary for FakeNotary {
         true
     }
 
-    fn prove(&self, binding: Binding) -> Answer<'_, Result<Proof, String>> {
+    fn prove(&self, binding: Binding) -> NotaryFuture<'_, Result<Proof, String>> {
         self.proofs.lock().unwrap().push(self.name);
         Box::pin(async move { Ok(Proof::Aws(format!("{} {binding:?}", self.name))) })
     }
 
-    fn verify(&self, proof: Proof, binding: Binding, address: IpAddr) -> Answer<'_, Result<(), String>> {
+    fn verify(
+        &self,
+        proof: Proof,
+        binding: Binding,
+        address: IpAddr,
+    ) -> NotaryFuture<'_, Result<(), String>> {
         Box::pin(async move {
             let (Proof::Aws(proof) | Proof::Token(proof)) = proof;
             let owner = match proof.strip_suffix(&format!(" {binding:?}")) {
@@ -39,7 +44,7 @@ impl Notary for FakeNotary {
                 Some("job") => Owner::Token { issuer: "ci".into(), claims: [].into() },
                 Some(name) => Owner::Host { host: host(name), address },
             };
-            self.book.note(binding.key, owner, None).map_err(|refusal| refusal.to_string())
+            self.book.record(binding.key, owner, None).map_err(|refusal| refusal.to_string())
         })
     }
 }
@@ -67,8 +72,8 @@ impl Fixture {
         let notary = Arc::new(FakeNotary { name, book, proofs: self.proofs.clone() });
         let name =
             format!("spiffe://prod/{}/{name}", if is_host { "host" } else { "person" }).parse().unwrap();
-        let own = OwnKey { file, name, ca: is_host.then(|| self.dir.path().join("ca/ca.crt")) };
-        Credentials::new(Sources { folder: None, own: Some(own), notary: Some(notary) }).unwrap()
+        let own = SelfSignedKey { file, name, ca: is_host.then(|| self.dir.path().join("ca/ca.crt")) };
+        Credentials::new(Sources { folder: None, self_signed: Some(own), notary: Some(notary) }).unwrap()
     }
 
     async fn call(&self, caller: Credentials, agent: &'static str) -> Result<Identity, String> {
@@ -103,10 +108,10 @@ async fn ca_with_self_signed_keys_certifies_only_people() {
     let ann = issue(&fixture.ca, Kind::Person, "ann", fixture.dir.path());
     assert!(fixture.call(ann.clone(), "h1").await.unwrap_err().contains(&format!("--agent-key {key}")));
     assert_eq!(
-        fixture.call(ann.clone().trusting(vec![key]), "h1").await,
+        fixture.call(ann.clone().with_pinned_keys(vec![key]), "h1").await,
         Ok(Identity::Certified(ann.name()))
     );
-    let h2 = issue(&fixture.ca, Kind::Host, "h2", fixture.dir.path()).trusting(vec![key]);
+    let h2 = issue(&fixture.ca, Kind::Host, "h2", fixture.dir.path()).with_pinned_keys(vec![key]);
     assert!(fixture.call(h2, "h1").await.unwrap_err().contains("not of a person"));
 }
 
@@ -138,7 +143,9 @@ async fn renewal_is_signed_and_waits_for_acceptance() {
 #[tokio::test]
 async fn pinned_agent_key_needs_no_proof() {
     let fixture = Fixture::new();
-    let job = fixture.credentials("job").trusting(fixture.credentials("h1").own_key().into_iter().collect());
+    let job = fixture
+        .credentials("job")
+        .with_pinned_keys(fixture.credentials("h1").own_key().into_iter().collect());
     fixture.call(job.clone(), "h1").await.unwrap();
     assert_eq!(*fixture.proofs.lock().unwrap(), ["job"]);
     assert!(fixture.call(job, "liar").await.unwrap_err().contains("it lies"));

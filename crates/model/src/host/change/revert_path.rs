@@ -1,6 +1,6 @@
 //! Decides which release or process a host can restore if its change fails or is cancelled.
 //!
-//! [`Host::way_back`] derives the answer from the grant, the ledger and the observed processes. It is never stored.
+//! [`Host::revert_path`] derives the answer from the grant, the ledger and the observed processes. It is never stored.
 
 use crate::{
     Fence, Release,
@@ -9,7 +9,7 @@ use crate::{
 
 /// The state of a change's old release, [`Change::from`], as the target of a rollback.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum WayBack {
+pub(crate) enum RevertPath {
     /// The old process runs on the other side under this fence, and still serves requests.
     StillServing(Fence),
     /// The old process runs on the other side under this fence. It is out of service, but can rejoin without a restart.
@@ -31,7 +31,7 @@ pub(crate) enum WayBack {
     Empty,
 }
 
-impl WayBack {
+impl RevertPath {
     /// Whether a rollback puts the old release back in service, restarting it if necessary.
     pub(crate) fn restores(self) -> bool {
         match self {
@@ -46,32 +46,32 @@ impl WayBack {
 }
 
 impl Host {
-    pub(crate) fn way_back(&self, change: &Change) -> WayBack {
+    pub(crate) fn revert_path(&self, change: &Change) -> RevertPath {
         let Some(from) = &change.from else {
             let is_running = |release: &Release| self.liveness(&release.id, None) == Liveness::Running;
             let has_process = self.ledger.serving.as_ref().is_some_and(is_running);
-            return if has_process { WayBack::Unlisted } else { WayBack::Empty };
+            return if has_process { RevertPath::Unlisted } else { RevertPath::Empty };
         };
         // The other side has the old release only until a rollback swaps the sides.
-        let is_overlapping = !change.order.replaces() && change.phase.is_going();
+        let is_overlapping = !change.order.replaces() && change.phase.is_updating();
         // A first overlap stops the old process before the change ends.
         let is_stopping = change.first_overlap && self.is_other_ending();
         let survivor = self.fence_on_other_side(from).filter(|_| is_overlapping && !is_stopping);
         let serving = survivor.is_some() && self.other_serves();
         match survivor {
-            _ if !change.fallback => WayBack::Barred { survivor, serving },
-            Some(fence) if serving => WayBack::StillServing(fence),
-            Some(fence) => WayBack::Rejoin(fence),
-            None => WayBack::Restart,
+            _ if !change.fallback => RevertPath::Barred { survivor, serving },
+            Some(fence) if serving => RevertPath::StillServing(fence),
+            Some(fence) => RevertPath::Rejoin(fence),
+            None => RevertPath::Restart,
         }
     }
 
     /// The release that should run at the end of the current phase: the new one, or the old one in a rollback.
     pub(crate) fn target<'a>(&self, change: &'a Change) -> Option<&'a Release> {
-        if change.phase.is_going() {
+        if change.phase.is_updating() {
             change.goal.as_ref()
         } else {
-            change.from.as_ref().filter(|_| self.way_back(change).restores())
+            change.from.as_ref().filter(|_| self.revert_path(change).restores())
         }
     }
 }

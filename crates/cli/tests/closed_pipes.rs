@@ -6,14 +6,14 @@ use api::{
 };
 use tokio::io::AsyncReadExt as _;
 
-use crate::support::{Output, agent, ended, fleet, start, wave};
+use crate::support::{Output, agent, fleet, start, wait_for_exit, wave};
 
-/// Closes the output after its first bytes, and optionally standard error with it.
+/// Runs the CLI and closes its stdout after the first byte. With `close_stderr`, closes its stderr too.
 async fn run_and_close_stdout(agent: &FakeAgent, arguments: &[&str], close_stderr: bool) -> Output {
     let mut child = start(&[agent], arguments);
     child.stdout.take().unwrap().read_u8().await.expect("missing output");
     child.stderr.take_if(|_| close_stderr);
-    ended(child).await
+    wait_for_exit(child).await
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! Finds the ways out for a service whose completed release does not fit the database.
+//! Finds the recovery options for a service whose completed release does not fit the database.
 
 use std::sync::Arc;
 
@@ -23,11 +23,12 @@ pub struct Restore {
     pub backup: Option<Arc<Backup>>,
     /// A later backup has the same name.
     pub is_name_reused: bool,
-    /// A later backup that follows a failed migration. It loses fewer writes if the release kept serving after that.
+    /// A later backup, taken after a failed migration. It loses fewer writes, and is an option if the release kept
+    /// working despite that failure.
     pub newer: Option<Arc<Backup>>,
-    /// Without a listed backup: the name of the one that the floor records, if it fits.
+    /// Used if `backup` is `None`: the name of the backup taken when the floor was raised, if the release fits it.
     pub unlisted: Option<String>,
-    /// Without a listed backup: the later migrations that `generation` alone would not undo.
+    /// Used if `backup` is `None`: the later migrations that setting the schema to `generation` would not undo.
     pub undo: Vec<ReleaseId>,
     /// All services on a shared database. In a joint push, the refusal may come from any of them.
     pub partners: Vec<ServiceName>,
@@ -36,7 +37,7 @@ pub struct Restore {
 /// How a service can return to an earlier release.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum WayBack {
+pub enum RevertPath {
     /// This release fits the database.
     RollBack(ReleaseId),
     Restore(Restore),
@@ -50,14 +51,15 @@ pub enum WayBack {
 /// The choices of an operator whose service cannot simply return to its completed release.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct Recovery {
-    /// The services that need a fix together.
+    /// The services to which a fix must be pushed together.
     pub services: Vec<ServiceName>,
-    pub way_back: Option<WayBack>,
+    #[serde(rename = "way_back")]
+    pub revert_path: Option<RevertPath>,
     /// The release whose migration has failed.
     pub retry: Option<ReleaseId>,
     /// The rollout has halted for a reason other than its release.
     pub may_resume: bool,
-    /// Without `[schema]`, only an operator can tell whether the previous release still works.
+    /// Aborting is an option. Without `[schema]`, only an operator can tell whether the previous release still works.
     pub may_abort: bool,
     pub is_stopped: bool,
     /// The restored backup contains the migration of a failed release without `[schema]`.
@@ -126,23 +128,26 @@ impl Restore {
 impl Service {
     fn sharing_names(&self) -> Vec<ServiceName> {
         let partners = &self.database.partners;
-        let own = self.rollouts.values().next().map(|rollout| &rollout.service);
-        let own = own.or_else(|| self.adoption.as_ref()?.service.as_ref()).filter(|_| !partners.is_empty());
-        partners.iter().chain(own).cloned().collect()
+        let own_name = self.rollouts.values().next().map(|rollout| &rollout.service);
+        let own_name =
+            own_name.or_else(|| self.adoption.as_ref()?.service.as_ref()).filter(|_| !partners.is_empty());
+        partners.iter().chain(own_name).cloned().collect()
     }
 
     pub(in crate::fleet) fn restore_for(&self, release: &Release) -> Restore {
-        let (backup, generation) = (self.backup_for(release).cloned(), release.generation());
-        let is_name_reused = backup.as_ref().is_some_and(|own| {
-            let mut later = self.database.history.backups.iter().filter(|other| own.id < other.id);
-            own.name.is_some() && later.any(|other| other.name == own.name)
+        let backup = self.backup_for(release).cloned();
+        let generation = release.generation();
+        let is_name_reused = backup.as_ref().is_some_and(|chosen| {
+            let mut later = self.database.history.backups.iter().filter(|other| chosen.id < other.id);
+            chosen.name.is_some() && later.any(|other| other.name == chosen.name)
         });
         let has_completed = |it: &&Arc<Rollout>| {
             it.outcome() == Some(&Outcome::Completed)
                 && it.target.as_ref().is_some_and(|to| to.id == release.id)
         };
         let since = self.rollouts.values().rfind(has_completed).map(|rollout| rollout.id.0);
-        // While the history is complete, only an adopted release has completed without a rollout.
+        // If no rollout has been evicted from the history yet, a completed release without a rollout must have been
+        // adopted from a lost cluster.
         let adopted_at = self.completed.iter().position(|it| it.id == release.id);
         let adopted_at = adopted_at.filter(|_| self.rollouts.len() < crate::fleet::ROLLOUTS_KEPT);
         let is_later = |id: &ReleaseId, ended: u64| match (since, adopted_at) {
@@ -150,12 +155,12 @@ impl Service {
             (None, Some(at)) => ended > 0 || self.completed[at..].iter().any(|it| it.id == *id),
             (None, None) => false,
         };
-        let later = self.migrations.iter().filter(|(id, known)| {
+        let later = self.migrations.iter().filter(|(id, migrations)| {
             backup.is_none()
-                && known.fleet != MigrationState::Never
+                && migrations.fleet != MigrationState::Never
                 && **id != release.id
-                && is_later(id, known.ended.0)
-                && known.generation <= generation
+                && is_later(id, migrations.ended.0)
+                && migrations.generation <= generation
         });
         let undo = later.map(|(id, _)| id.clone()).collect();
         let newer =
@@ -171,7 +176,8 @@ impl Service {
         }
     }
 
-    /// The floor's backup dates from its last increase, so it suits only the generation just below.
+    /// The name of the backup taken when the floor was last raised, unless the history lists that backup. It suits only
+    /// a release whose generation is just below the floor.
     pub(super) fn floor_backup_for(&self, release: &Release) -> Option<String> {
         let floor = &self.database.floor;
         let mut listed = self.database.history.backups.iter();
@@ -181,15 +187,15 @@ impl Service {
     }
 
     /// Whether hosts have left the previous release, and may not return to it without an operator's decision.
-    pub(crate) fn lacks_way_back(&self, rollout: &Rollout) -> bool {
-        (0 < rollout.waves || rollout.downtime.stopped) && !self.may_undo(rollout)
+    pub(crate) fn lacks_revert_path(&self, rollout: &Rollout) -> bool {
+        (rollout.waves > 0 || rollout.downtime.stopped) && !self.may_undo(rollout)
     }
 }
 
 impl View<'_> {
-    /// Whether the rollout, or another one of its joint push, has no way back.
-    pub(crate) fn lacks_way_back(&self, rollout: &Rollout) -> bool {
-        self.whole_push(rollout).any(|member| self.service_of(member).lacks_way_back(member))
+    /// Whether the rollout, or another one of its joint push, cannot be rolled back.
+    pub(crate) fn lacks_revert_path(&self, rollout: &Rollout) -> bool {
+        self.push_members(rollout).any(|member| self.service_of(member).lacks_revert_path(member))
     }
 
     /// Whether a service on this database may need a restore now.
@@ -199,14 +205,15 @@ impl View<'_> {
             is_too_old(service.last_completed())
                 || service.active().is_some_and(|it| !service.may_undo(it) || is_too_old(it.target.as_ref()))
         };
-        LEVEL_4 <= self.level
-            && self.sharing().any(|(_, service)| is_broken(service))
-            && self.sharing().all(|(_, service)| service.migration_lock.is_none())
+        self.level >= LEVEL_4
+            && self.database_services().any(|(_, service)| is_broken(service))
+            && self.database_services().all(|(_, service)| service.migration_lock.is_none())
     }
 
     pub(crate) fn recovery(&self) -> Recovery {
-        let (service, active) = (self.service, self.service.active());
-        let members = || active.into_iter().flat_map(|active| self.whole_push(active));
+        let service = self.service;
+        let active = self.service.active();
+        let members = || active.into_iter().flat_map(|active| self.push_members(active));
         let halted = active.filter(|active| active.is_halted());
         let target = halted.and_then(|halted| halted.target.as_ref());
         let retry = halted.and_then(|halted| self.retryable_migration(halted));
@@ -222,7 +229,7 @@ impl View<'_> {
                 Some(_) => companions(),
                 None => vec![self.name.clone()],
             },
-            way_back: self.way_back(),
+            revert_path: self.revert_path(),
             retry: retry.cloned(),
             may_resume: target.is_some_and(|target| {
                 retry.is_none() && service.allows(target) && !service.quarantine.contains_key(&target.id)
@@ -239,7 +246,7 @@ impl View<'_> {
         }
     }
 
-    fn way_back(&self) -> Option<WayBack> {
+    fn revert_path(&self) -> Option<RevertPath> {
         let service = self.service;
         let is_good = |it: &&Release| {
             !service.is_migration_undone(it) && (service.active.is_none() || !service.is_rejected(&it.id))
@@ -248,12 +255,12 @@ impl View<'_> {
         let is_irreversible = service.active().is_some_and(|active| active.downtime.irreversible);
         match service.allows(target) {
             true if self.level < LEVEL_4 => None,
-            false if self.level < LEVEL_4 => Some(WayBack::Legacy {
+            false if self.level < LEVEL_4 => Some(RevertPath::Legacy {
                 generation: target.generation(),
                 backup: service.floor_backup_for(target),
             }),
-            true if !is_irreversible => Some(WayBack::RollBack(target.id.clone())),
-            _ => Some(WayBack::Restore(service.restore_for(target))),
+            true if !is_irreversible => Some(RevertPath::RollBack(target.id.clone())),
+            _ => Some(RevertPath::Restore(service.restore_for(target))),
         }
     }
 }

@@ -23,14 +23,14 @@ use super::OpenError;
 /// The number of actions per workload.
 const ACTIONS: usize = 40;
 /// The counter for crashes that rolled back an action.
-const EARLIER: &str = "an earlier state than the last begun";
+const ROLLED_BACK: &str = "rolled back an action";
 /// The counter for images that were rejected as damaged.
 const REFUSED: &str = "refused";
 
 /// Opens a disk image, and reads the store's state.
 fn recover(image: Vec<u8>) -> Result<State, OpenError> {
-    let mut store = open(&Disk::of(image))?;
-    let state = read(&mut store).now_or_never().expect("it awaits nothing");
+    let mut store = open(&Disk::from_image(image))?;
+    let state = read(&mut store).now_or_never().expect("reading should not block");
     store.close();
     Ok(state)
 }
@@ -45,10 +45,10 @@ struct CrashPoint<'a> {
 
 impl CrashPoint<'_> {
     /// Panics with the details needed to reproduce the failure.
-    fn fail(&self, what: &str, why: &str) -> ! {
+    fn fail(&self, scenario: &str, why: &str) -> ! {
         let action = self.history.actions.iter().rfind(|(position, _)| *position <= self.after);
         panic!(
-            "seed {}, {what} after operation {} of {}, amid {:?}: {why}",
+            "seed {}, {scenario} after operation {} of {}, during {:?}: {why}",
             self.seed,
             self.after,
             self.history.ops.len(),
@@ -57,33 +57,35 @@ impl CrashPoint<'_> {
     }
 
     /// Checks an image from a disk that honours flushes. Returns the number of actions that were rolled back.
-    fn check_crash(&self, what: &str, image: Vec<u8>) -> usize {
+    fn check_crash(&self, scenario: &str, image: Vec<u8>) -> usize {
         let allowed = self.history.allowed(self.after);
         let state =
-            recover(image).unwrap_or_else(|refused| self.fail(what, &format!("refused: {refused:?}")));
+            recover(image).unwrap_or_else(|refused| self.fail(scenario, &format!("refused: {refused:?}")));
         match self.newest(&state) {
             Some(at) if allowed.contains(&at) => allowed.end() - at,
             at => self.fail(
-                what,
-                &format!("it shows state {at:?}, where {allowed:?} are right: {}", brief(&state)),
+                scenario,
+                &format!("recovered state {at:?}, where {allowed:?} are valid: {}", brief(&state)),
             ),
         }
     }
 
     /// Checks an image from a faulty disk. Returns whether it was rejected.
-    fn check_corruption(&self, what: &str, image: Vec<u8>) -> bool {
+    fn check_corruption(&self, scenario: &str, image: Vec<u8>) -> bool {
         match recover(image) {
             Ok(state) if self.newest(&state).is_some() => false,
-            Ok(state) => self.fail(what, &format!("it shows what never was: {}", brief(&state))),
+            Ok(state) => {
+                self.fail(scenario, &format!("recovered a state that never existed: {}", brief(&state)))
+            }
             Err(OpenError::Damaged { .. }) => true,
-            Err(other) => self.fail(what, &format!("refused, but as {other:?}")),
+            Err(other) => self.fail(scenario, &format!("refused, but as {other:?}")),
         }
     }
 
     /// The index of the latest state before the crash that equals `state`.
     fn newest(&self, state: &State) -> Option<usize> {
         let begun = *self.history.allowed(self.after).end();
-        self.history.states[..=begun].iter().rposition(|(_, was)| was == state)
+        self.history.states[..=begun].iter().rposition(|(_, candidate)| candidate == state)
     }
 }
 
@@ -98,19 +100,19 @@ fn crash_everywhere(seed: u64, history: &History, counts: &mut Counts) {
     let mut rng = rng(seed);
     let mut images = CrashImages::default();
     for (position, op) in history.ops.iter().enumerate() {
-        let cut = CrashPoint { seed, history, after: position };
+        let crash_point = CrashPoint { seed, history, after: position };
         if history.created_at <= position {
-            let mut made = vec![("killed amid a write", images.killed_during(op, &mut rng))];
-            made.push(("killed", images.all_writes()));
+            let mut cases = vec![("killed during a write", images.killed_during(op, &mut rng))];
+            cases.push(("killed", images.all_writes()));
             if !images.is_durable() {
-                made.push(("power lost, nothing got there", images.flushed_only()));
-                made.push(("power lost, a part got there", images.random_subset(&mut rng)));
-                made.push(("power lost, a part got there", images.random_subset(&mut rng)));
+                cases.push(("power lost, unflushed writes dropped", images.flushed_only()));
+                cases.push(("power lost, some unflushed writes kept", images.random_subset(&mut rng)));
+                cases.push(("power lost, some unflushed writes kept", images.random_subset(&mut rng)));
             }
-            for (what, image) in made {
-                *counts.entry(what).or_default() += 1;
-                if 0 < cut.check_crash(what, image) {
-                    *counts.entry(EARLIER).or_default() += 1;
+            for (scenario, image) in cases {
+                *counts.entry(scenario).or_default() += 1;
+                if crash_point.check_crash(scenario, image) > 0 {
+                    *counts.entry(ROLLED_BACK).or_default() += 1;
                 }
             }
         }
@@ -123,15 +125,15 @@ fn corrupt_everywhere(seed: u64, history: &History, counts: &mut Counts) {
     let mut rng = rng(seed);
     let mut images = CrashImages::default();
     for (position, op) in history.ops.iter().enumerate() {
-        let cut = CrashPoint { seed, history, after: position };
+        let crash_point = CrashPoint { seed, history, after: position };
         if history.created_at <= position {
-            for (what, image) in [
-                ("a part was not flushed", images.lost_flush(&mut rng)),
-                ("sectors hold something else", images.corrupt_sectors(&mut rng)),
-                ("a byte is another one", images.flipped_bits(&mut rng)),
+            for (scenario, image) in [
+                ("incomplete flush", images.lost_flush(&mut rng)),
+                ("corrupt sectors", images.corrupt_sectors(&mut rng)),
+                ("flipped bits", images.flipped_bits(&mut rng)),
             ] {
-                *counts.entry(what).or_default() += 1;
-                if cut.check_corruption(what, image) {
+                *counts.entry(scenario).or_default() += 1;
+                if crash_point.check_corruption(scenario, image) {
                     *counts.entry(REFUSED).or_default() += 1;
                 }
             }
@@ -140,32 +142,40 @@ fn corrupt_everywhere(seed: u64, history: &History, counts: &mut Counts) {
     }
 }
 
-/// Generates a history for each seed, checks it with `cut`, and returns the counts.
-async fn run_seeds(seeds: RangeInclusive<u64>, cut: fn(u64, &History, &mut Counts)) -> Counts {
+/// Generates a history for each seed, checks it with `check`, and returns the counts.
+async fn run_seeds(seeds: RangeInclusive<u64>, check: fn(u64, &History, &mut Counts)) -> Counts {
     let mut counts = Counts::new();
     for seed in seeds {
         let history = run_workload(seed, ACTIONS).await;
         for (_, action) in &history.actions {
             *counts.entry(action).or_default() += 1;
         }
-        cut(seed, &history, &mut counts);
+        check(seed, &history, &mut counts);
     }
     eprintln!("{counts:#?}");
     counts
 }
 
 #[tokio::test]
-async fn whatever_is_left_of_an_honest_disk_shows_all_that_was_acknowledged_and_nothing_else() {
+async fn crash_preserves_acknowledged_state() {
     let counts = run_seeds(1..=3, crash_everywhere).await;
-    for met in
-        ["append", "vote", "truncate", "purge", "install a snapshot", "stop", "kill", "lose power", EARLIER]
-    {
-        assert!(counts.contains_key(met), "{met} was not met: {counts:?}");
+    for case in [
+        "append",
+        "vote",
+        "truncate",
+        "purge",
+        "install a snapshot",
+        "stop",
+        "kill",
+        "lose power",
+        ROLLED_BACK,
+    ] {
+        assert!(counts.contains_key(case), "{case} was not covered: {counts:?}");
     }
 }
 
 #[tokio::test]
-async fn a_disk_that_lied_or_was_damaged_is_refused_or_shows_what_once_was() {
+async fn corruption_is_rejected_or_yields_earlier_state() {
     let counts = run_seeds(4..=5, corrupt_everywhere).await;
     assert!(counts.contains_key(REFUSED), "no damage was found at all: {counts:?}");
 }

@@ -115,7 +115,7 @@ pub(super) async fn read(store: &mut Store) -> State {
         committed: RaftLogStorage::<Types<Note>>::read_committed(store).await.unwrap(),
         snapshot: snapshot.map(|snapshot| (snapshot.meta.last_log_id, snapshot.state.to_vec())),
     };
-    assert_eq!(state.last_log_id, read.last(), "where the log is said to end");
+    assert_eq!(state.last_log_id, read.last(), "the reported last log id should match the entries");
     read
 }
 
@@ -143,19 +143,19 @@ pub(super) async fn run_workload(seed: u64, actions: usize) -> History {
     };
     let mut workload = Workload { disk, store, rng: StdRng::seed_from_u64(seed), history };
     if workload.rng.random_bool(0.3) {
-        workload.found();
+        workload.init_from_snapshot();
     }
     for _ in 0..actions {
         workload.action().await;
     }
     workload.store.close();
-    workload.history.ops = workload.disk.done();
+    workload.history.ops = workload.disk.ops();
     workload.history
 }
 
 impl Workload {
-    fn now(&self) -> State {
-        self.history.states.last().expect("there is always one").1.clone()
+    fn expected_state(&self) -> State {
+        self.history.states.last().expect("the history has an initial state").1.clone()
     }
 
     /// Records that `next` is a valid state after a crash from now on.
@@ -171,17 +171,17 @@ impl Workload {
     }
 
     async fn action(&mut self) {
-        let now = self.now();
+        let expected = self.expected_state();
         match self.rng.random_range(0..100) {
-            0..10 => self.vote(now).await,
-            10..25 => self.commit(now).await,
-            25..35 => self.truncate(now).await,
-            35..43 => self.build(now),
-            43..47 => self.install(now).await,
-            47..57 => self.purge(now).await,
-            57..60 => self.build_late(now),
-            60..67 => self.interrupt(now).await,
-            _ => self.append(now).await,
+            0..10 => self.vote(expected).await,
+            10..25 => self.commit(expected).await,
+            25..35 => self.truncate(expected).await,
+            35..43 => self.build_snapshot(expected),
+            43..47 => self.install(expected).await,
+            47..57 => self.purge(expected).await,
+            57..60 => self.build_stale_snapshot(expected),
+            60..67 => self.interrupt(expected).await,
+            _ => self.append(expected).await,
         }
     }
 
@@ -192,17 +192,17 @@ impl Workload {
     }
 
     /// Appends while flushes are blocked, so that a premature acknowledgement is recorded before the sync.
-    async fn append(&mut self, mut now: State) {
-        let term = now.last().map_or(1, |last| last.committed_leader_id().term).max(now.term());
-        let entries: Vec<Entry<Note>> = (now.next()..)
+    async fn append(&mut self, mut expected: State) {
+        let term = expected.last().map_or(1, |last| last.committed_leader_id().term).max(expected.term());
+        let entries: Vec<Entry<Note>> = (expected.next()..)
             .take(self.rng.random_range(1..5))
             .map(|index| RawEntry {
                 log_id: log_id(term, index),
                 payload: EntryPayload::Normal(Proposal(self.text())),
             })
             .collect();
-        now.entries.extend(entries.iter().map(|entry| (entry.log_id.index(), entry.clone())));
-        self.begin("append", now);
+        expected.entries.extend(entries.iter().map(|entry| (entry.log_id.index(), entry.clone())));
+        self.begin("append", expected);
         self.disk.hold_flushes();
         let (sender, mut flushed) = Types::<Note>::oneshot();
         let signal = IOFlushed::<Types<Note>>::signal(sender);
@@ -221,41 +221,41 @@ impl Workload {
         }
     }
 
-    async fn vote(&mut self, mut now: State) {
-        let term = now.term() + self.rng.random_range(1..3);
-        let vote = match now.vote.take() {
+    async fn vote(&mut self, mut expected: State) {
+        let term = expected.term() + self.rng.random_range(1..3);
+        let vote = match expected.vote.take() {
             // The candidate wins the election.
             Some(vote) if !vote.is_committed() => Vote::<Note>::new_committed(vote.leader_id().term, node()),
             Some(_) | None => Vote::<Note>::new(term, node()),
         };
-        now.vote = Some(vote.clone());
-        self.begin("vote", now);
+        expected.vote = Some(vote.clone());
+        self.begin("vote", expected);
         RaftLogStorage::<Types<Note>>::save_vote(&mut self.store, &vote).await.unwrap();
         self.acknowledge();
     }
 
     /// Picks a random log entry after `from`.
-    fn pick(&mut self, now: &State, from: Option<&LogId<Note>>) -> Option<LogId<Note>> {
+    fn pick(&mut self, expected: &State, from: Option<&LogId<Note>>) -> Option<LogId<Note>> {
         let from = from.map_or(0, |from| from.index() + 1);
-        let held: Range<u64> = from.max(*now.entries.first_key_value()?.0)..now.next();
-        let index = if held.is_empty() { return None } else { self.rng.random_range(held) };
-        Some(now.entries[&index].log_id.clone())
+        let candidates: Range<u64> = from.max(*expected.entries.first_key_value()?.0)..expected.next();
+        let index = if candidates.is_empty() { return None } else { self.rng.random_range(candidates) };
+        Some(expected.entries[&index].log_id.clone())
     }
 
     /// Never acknowledged, because the commit mark is allowed to lag.
-    async fn commit(&mut self, mut now: State) {
-        let Some(committed) = self.pick(&now, now.committed.clone().as_ref()) else { return };
-        now.committed = Some(committed.clone());
-        self.begin("commit", now);
+    async fn commit(&mut self, mut expected: State) {
+        let Some(committed) = self.pick(&expected, expected.committed.clone().as_ref()) else { return };
+        expected.committed = Some(committed.clone());
+        self.begin("commit", expected);
         RaftLogStorage::<Types<Note>>::save_committed(&mut self.store, Some(committed)).await.unwrap();
     }
 
-    async fn truncate(&mut self, mut now: State) {
-        let fixed = now.committed.clone().max(now.purged.clone()).max(now.covered());
-        let Some(first_gone) = self.pick(&now, fixed.as_ref()).map(|gone| gone.index()) else { return };
-        now.entries.split_off(&first_gone);
-        let last = now.last();
-        self.begin("truncate", now);
+    async fn truncate(&mut self, mut expected: State) {
+        let fixed = expected.committed.clone().max(expected.purged.clone()).max(expected.covered());
+        let Some(first_gone) = self.pick(&expected, fixed.as_ref()).map(|gone| gone.index()) else { return };
+        expected.entries.split_off(&first_gone);
+        let last = expected.last();
+        self.begin("truncate", expected);
         RaftLogStorage::<Types<Note>>::truncate_after(&mut self.store, last).await.unwrap();
         self.acknowledge();
     }
@@ -268,99 +268,102 @@ impl Workload {
         StoredSnapshot { meta, state: state.unwrap().into() }
     }
 
-    fn keep(&mut self, action: &'static str, mut now: State, snapshot: &StoredSnapshot<Note>) {
-        if now.covered() <= snapshot.meta.last_log_id {
-            now.snapshot = Some((snapshot.meta.last_log_id.clone(), snapshot.state.to_vec()));
+    fn save_snapshot(&mut self, action: &'static str, mut expected: State, snapshot: &StoredSnapshot<Note>) {
+        if expected.covered() <= snapshot.meta.last_log_id {
+            expected.snapshot = Some((snapshot.meta.last_log_id.clone(), snapshot.state.to_vec()));
         }
-        self.begin(action, now);
+        self.begin(action, expected);
         self.store.save_snapshot(snapshot).unwrap();
         self.acknowledge();
     }
 
-    fn build(&mut self, now: State) {
-        let Some(committed) = now.committed.clone().max(now.covered()) else { return };
+    fn build_snapshot(&mut self, expected: State) {
+        let Some(committed) = expected.committed.clone().max(expected.covered()) else { return };
         let snapshot = self.snapshot(&committed);
-        self.keep("build a snapshot", now, &snapshot);
+        self.save_snapshot("build a snapshot", expected, &snapshot);
     }
 
     /// Saves a snapshot that is older than the stored one, which must be a no-op.
-    fn build_late(&mut self, now: State) {
-        let Some(covered) = now.covered().filter(|covered| 0 < covered.index()) else { return };
+    fn build_stale_snapshot(&mut self, expected: State) {
+        let Some(covered) = expected.covered().filter(|covered| covered.index() > 0) else { return };
         let snapshot = self.snapshot(&log_id(covered.committed_leader_id().term, covered.index() - 1));
-        self.keep("build a snapshot late", now, &snapshot);
+        self.save_snapshot("build a snapshot late", expected, &snapshot);
     }
 
     /// Installs a leader's snapshot that is ahead of the log, and purges the log.
-    async fn install(&mut self, now: State) {
-        let term = now.last().map_or(1, |last| last.committed_leader_id().term).max(now.term());
-        let covered = log_id(term, now.next() + self.rng.random_range(0..20));
+    async fn install(&mut self, expected: State) {
+        let term = expected.last().map_or(1, |last| last.committed_leader_id().term).max(expected.term());
+        let covered = log_id(term, expected.next() + self.rng.random_range(0..20));
         let snapshot = self.snapshot(&covered);
-        self.keep("install a snapshot", now, &snapshot);
-        let now = self.now();
-        self.purge_up_to(now, covered).await;
+        self.save_snapshot("install a snapshot", expected, &snapshot);
+        let expected = self.expected_state();
+        self.purge_up_to(expected, covered).await;
     }
 
-    async fn purge(&mut self, now: State) {
-        let Some(covered) = now.covered() else { return };
-        let Some(upto) = self.pick(&now, now.purged.clone().as_ref()).filter(|upto| *upto <= covered) else {
+    async fn purge(&mut self, expected: State) {
+        let Some(covered) = expected.covered() else { return };
+        let Some(upto) =
+            self.pick(&expected, expected.purged.clone().as_ref()).filter(|upto| *upto <= covered)
+        else {
             return;
         };
-        self.purge_up_to(now, upto).await;
+        self.purge_up_to(expected, upto).await;
     }
 
-    async fn purge_up_to(&mut self, mut now: State, upto: LogId<Note>) {
-        now.entries.retain(|index, _| upto.index() < *index);
-        now.purged = Some(upto.clone());
-        self.begin("purge", now);
+    async fn purge_up_to(&mut self, mut expected: State, upto: LogId<Note>) {
+        expected.entries.retain(|index, _| upto.index() < *index);
+        expected.purged = Some(upto.clone());
+        self.begin("purge", expected);
         RaftLogStorage::<Types<Note>>::purge(&mut self.store, upto).await.unwrap();
         self.acknowledge();
     }
 
     /// Initializes the store as a cluster rebuild does.
-    fn found(&mut self) {
-        let (vote, last) = (Vote::<Note>::new(1, node()), log_id(1, self.rng.random_range(0..99)));
+    fn init_from_snapshot(&mut self) {
+        let vote = Vote::<Note>::new(1, node());
+        let last = log_id(1, self.rng.random_range(0..99));
         let snapshot = self.snapshot(&last);
-        let now = State {
+        let expected = State {
             vote: Some(vote.clone()),
             purged: Some(last.clone()),
             committed: Some(last.clone()),
             snapshot: Some((Some(last.clone()), snapshot.state.to_vec())),
             ..State::default()
         };
-        self.begin("found", now);
+        self.begin("initialize from a snapshot", expected);
         self.store.init_from_snapshot::<Note>(&snapshot, &vote, &last).unwrap();
         self.acknowledge();
     }
 
     /// Reopens the store after a clean stop, a kill or a power loss. The recovered state counts as acknowledged.
-    async fn interrupt(&mut self, now: State) {
-        let how = ["stop", "kill", "lose power"][self.rng.random_range(0..3)];
+    async fn interrupt(&mut self, expected: State) {
+        let kind = ["stop", "kill", "lose power"][self.rng.random_range(0..3)];
         let allowed = self.history.allowed(self.disk.position());
-        if how == "stop" {
+        if kind == "stop" {
             self.store.close();
         } else {
             // Simulate a kill by leaking the database, so that its destructor writes nothing.
             std::mem::forget(self.store.inner.database.write().unwrap().take());
         }
-        if how == "lose power" {
-            let ops = self.disk.done();
+        if kind == "lose power" {
+            let ops = self.disk.ops();
             let mut images = CrashImages::default();
             ops.iter().for_each(|op| images.push(op));
-            let left = images.random_subset(&mut self.rng);
-            self.disk.lose_power(left);
+            let image = images.random_subset(&mut self.rng);
+            self.disk.lose_power(image);
         }
         let position = self.disk.position();
         self.store = open(&self.disk).unwrap();
-        let found = read(&mut self.store).await;
-        if how == "stop" {
-            assert_eq!(found, now, "after an orderly stop");
+        let recovered = read(&mut self.store).await;
+        if kind == "stop" {
+            assert_eq!(recovered, expected, "after an orderly stop");
         }
         assert!(
-            self.history.states[allowed].iter().any(|(_, state)| *state == found),
-            "after it was told to {how}"
+            self.history.states[allowed].iter().any(|(_, state)| *state == recovered),
+            "invalid state recovered after: {kind}"
         );
-        self.history.actions.push((position, how));
-        self.history.states.push((position, found));
+        self.history.actions.push((position, kind));
+        self.history.states.push((position, recovered));
         self.acknowledge();
     }
 }

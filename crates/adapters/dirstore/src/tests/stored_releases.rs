@@ -16,12 +16,12 @@ async fn files_added_by_service_are_kept() {
     write(&copy, "serve.pid", "17", 0o644);
     symlink("/etc", copy.join("etc")).unwrap();
     let _socket = UnixListener::bind(copy.join("socket")).unwrap();
-    let names = |copy: &Path| fs::read_dir(copy).unwrap().count();
-    let before = names(&copy);
+    let count_entries = |copy: &Path| fs::read_dir(copy).unwrap().count();
+    let before = count_entries(&copy);
     assert_eq!(fixture.store.verify(&release.id).await.expect("release should be intact"), copy);
     fixture.store.stage(&release, &Progress::ignored()).await.expect("staging should not need the source");
     assert!(fixture.store.staged().await.unwrap().contains(&release.id));
-    assert_eq!(names(&copy), before, "added files are kept");
+    assert_eq!(count_entries(&copy), before, "added files are kept");
 }
 
 #[tokio::test]
@@ -38,7 +38,7 @@ async fn release_staged_by_older_agent_is_repairable() {
     store.collect(&BTreeSet::new()).await.expect("collect");
     fs::set_permissions(copy.join("bin"), Permissions::from_mode(0o755)).unwrap();
     fs::remove_file(copy.join("bin/serve")).unwrap();
-    fixture.begin(&release).await;
+    fixture.prepare_start(&release).await;
     assert!(copy.join("bin/serve").exists() && copy.join("__pycache__/shop.pyc").exists());
 }
 
@@ -58,7 +58,8 @@ async fn collect_removes_unused_repair_copies() {
     assert_eq!(fs::read_dir(fixture.releases().join(".originals/lists")).unwrap().count(), KEEP);
 }
 
-/// The id must match the one that the first version computed. Otherwise the release's migration would run again.
+/// A release id must match the id that Deployinator's first version computed for the same files. Otherwise the
+/// release's migration would run again.
 #[tokio::test]
 async fn id_matches_first_released_version() {
     let fixture = TestStore::new().await;
@@ -106,17 +107,17 @@ async fn mtimes_increase_on_every_release_switch() {
     let api: ServiceName = "api".parse().unwrap();
     let (good, good_copy) = fixture.stage_and_remove_source(&fixture.release()).await;
     let (bad, bad_copy) = fixture.stage_and_remove_source(&fixture.release()).await;
-    let time = |copy: &Path| fs::metadata(copy.join("bin/serve")).unwrap().mtime();
+    let mtime = |copy: &Path| fs::metadata(copy.join("bin/serve")).unwrap().mtime();
     let mut last = i64::MIN;
     for (release, copy) in [(&good, &good_copy), (&bad, &bad_copy), (&good, &good_copy)] {
-        fixture.store.begin(&release.id, &web, None).await.expect("begin");
-        assert!(last < time(copy), "{} after {last}", time(copy));
-        last = time(copy);
+        fixture.store.prepare_start(&release.id, &web, None).await.expect("switch to the release");
+        assert!(last < mtime(copy), "{} after {last}", mtime(copy));
+        last = mtime(copy);
     }
-    fixture.store.begin(&good.id, &web, None).await.expect("restart the release");
-    assert_eq!(time(&good_copy), last, "a restart keeps HTTP caches valid");
-    fixture.store.begin(&bad.id, &api, None).await.expect("start another service");
-    fixture.store.begin(&good.id, &web, None).await.expect("restart the release");
-    assert_eq!(time(&good_copy), last, "services do not disturb each other");
+    fixture.store.prepare_start(&good.id, &web, None).await.expect("restart the release");
+    assert_eq!(mtime(&good_copy), last, "a restart keeps HTTP caches valid");
+    fixture.store.prepare_start(&bad.id, &api, None).await.expect("start another service");
+    fixture.store.prepare_start(&good.id, &web, None).await.expect("restart the release");
+    assert_eq!(mtime(&good_copy), last, "services do not disturb each other");
     fixture.store.verify(&good.id).await.expect("timestamps are ignored");
 }

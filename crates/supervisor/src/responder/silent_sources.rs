@@ -1,4 +1,4 @@
-//! Finds the entries of `from` that send no checks. The caller supplies the time.
+//! Finds the configured balancer networks (`balancer.from`) that send no health checks. The caller supplies the time.
 //!
 //! The responder keeps this state, so that an agent's restart neither begins nor ends an outage.
 
@@ -11,11 +11,12 @@ use std::{
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use super::protocol::{Settings, Silence};
+use super::protocol::{Settings, SilentSource};
 
 /// The extra time for a balancer that has never checked, because it may still be booting or being set up.
 const FIRST_CHECK_GRACE: Duration = Duration::from_secs(30);
-/// The number of intervals after which a balancer that has just returned counts as regular again.
+/// The number of check intervals to wait before reporting a source as silent. A balancer that has just come back needs
+/// this many checks to count as checking regularly.
 const GRACE_INTERVALS: u32 = 3;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -26,16 +27,16 @@ struct Entry {
 
 /// The state of each entry of `from`, by its name.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Silences(BTreeMap<String, Entry>);
+pub(super) struct SilenceTracker(BTreeMap<String, Entry>);
 
-impl Silences {
+impl SilenceTracker {
     /// Returns the silent entries, given the listed addresses that check regularly.
     pub(super) fn update(
         &mut self,
         settings: &Settings,
         active: &BTreeSet<IpAddr>,
         now: Duration,
-    ) -> Vec<Silence> {
+    ) -> Vec<SilentSource> {
         let sources = sources(settings, active);
         self.0.retain(|source, _| sources.contains_key(source));
         let mut silences = Vec::new();
@@ -48,14 +49,15 @@ impl Silences {
             let missing_for = now.saturating_sub(*entry.missing_since.get_or_insert(now));
             let extra = if entry.has_checked { Duration::ZERO } else { FIRST_CHECK_GRACE };
             if missing_for >= settings.interval * GRACE_INTERVALS + extra {
-                silences.push(Silence { source, has_checked: entry.has_checked });
+                silences.push(SilentSource { source, has_checked: entry.has_checked });
             }
         }
         silences
     }
 }
 
-/// The name of each entry, and whether it checks. A network is one balancer, because a cloud's nodes come and go.
+/// Maps each entry of `from` to whether it sends checks. A whole network counts as one balancer, because a cloud
+/// balancer's nodes change their addresses.
 fn sources(settings: &Settings, active: &BTreeSet<IpAddr>) -> BTreeMap<String, bool> {
     if settings.from.is_empty() {
         return [("localhost".to_owned(), !active.is_empty())].into();
@@ -74,8 +76,8 @@ fn sources(settings: &Settings, active: &BTreeSet<IpAddr>) -> BTreeMap<String, b
 mod tests {
     use super::*;
 
-    /// `from` and `active` have the last bytes of addresses.
-    fn silent(silences: &mut Silences, from: &[(u8, u8)], active: &[u8], second: u64) -> String {
+    /// Returns the silent sources. `from` and `active` give each address by its last byte.
+    fn silent(silences: &mut SilenceTracker, from: &[(u8, u8)], active: &[u8], second: u64) -> String {
         let ip = |last: u8| IpAddr::from([10, 0, 0, last]);
         let settings = Settings {
             listen: (ip(100), 8079).into(),
@@ -95,7 +97,7 @@ mod tests {
 
     #[test]
     fn new_balancer_gets_grace_period_for_first_check() {
-        let silences = &mut Silences::default();
+        let silences = &mut SilenceTracker::default();
         let both = [(1, 32), (2, 32)];
         assert_eq!(silent(silences, &both[..1], &[1], 0), "");
         assert_eq!(silent(silences, &both, &[1], 100), "");
@@ -107,7 +109,7 @@ mod tests {
 
     #[test]
     fn subnet_is_silent_only_if_all_addresses_are() {
-        let silences = &mut Silences::default();
+        let silences = &mut SilenceTracker::default();
         let from = [(0, 24)];
         assert_eq!(silent(silences, &from, &[1, 2], 0), "");
         assert_eq!(silent(silences, &from, &[3], 50), "");

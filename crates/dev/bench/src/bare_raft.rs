@@ -1,4 +1,5 @@
-//! The lower bound that consensus sets: three processes of our Raft, with logs on disk and a no-op state machine.
+//! The baseline for consensus latency: three processes that run only our Raft library, with logs on disk and a no-op
+//! state machine. The module's name means "lower bound", and is unrelated to a database's schema floor.
 
 pub(crate) mod node;
 
@@ -43,10 +44,10 @@ impl BareCluster {
             |number: u8| SocketAddr::new(IpAddr::V4(Ipv4Addr::new(127, net[0], net[1], number)), PORT);
         let members: Vec<String> =
             NAMES.iter().zip(1..).map(|(name, number)| format!("{name}={}", address(number))).collect();
-        let me = std::env::current_exe().context("find this program")?;
+        let executable = std::env::current_exe().context("find this program")?;
         let mut nodes = Vec::new();
         for name in NAMES {
-            let mut command = Command::new(&me);
+            let mut command = Command::new(&executable);
             command.arg("node").args(["--name", name, "--members", &members.join(","), "--dir"]);
             command.arg(dir.join(format!("floor-{name}"))).kill_on_drop(true);
             let mut child =
@@ -60,12 +61,12 @@ impl BareCluster {
                 responses,
             });
         }
-        let mut floor = Self { nodes };
-        floor.commits(1, 1).await?;
-        Ok(floor)
+        let mut cluster = Self { nodes };
+        cluster.commits(1, 1).await?;
+        Ok(cluster)
     }
 
-    /// Takes `times` samples on the leader, each of `commits` sequential commits.
+    /// Takes `times` samples on the leader. Each sample is the duration of `commits` consecutive commits.
     pub(crate) async fn commits(&mut self, times: usize, commits: usize) -> Result<Samples> {
         let deadline = Instant::now() + TIMEOUT;
         loop {
@@ -99,6 +100,6 @@ impl NodeProcess {
 
 /// A random octet for loopback addresses, to keep concurrent runs apart.
 pub(crate) fn rand_octet() -> u8 {
-    let drawn = std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), 0);
-    u8::try_from(drawn % 250 + 1).unwrap_or(1)
+    let random = std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), 0);
+    u8::try_from(random % 250 + 1).unwrap_or(1)
 }
