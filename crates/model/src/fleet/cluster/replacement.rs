@@ -3,6 +3,8 @@
 //! Guarantees: no acknowledged push is lost (P11). Log order decides: replacement is refused after a push, and
 //! requests are refused once the cluster is marked for replacement.
 
+use std::sync::Arc;
+
 use crate::{
     ClusterId, Fence,
     fleet::{
@@ -56,7 +58,7 @@ impl Fleet {
                 context.keep_secrets(&adopted.secrets);
             }
             // The backup may predate these jobs, and the hosts that run them.
-            context.service.jobs.extend(adopted.jobs.clone());
+            context.service.merge_jobs(adopted);
             context.reset_jobs_after_recovery();
         }
     }
@@ -68,6 +70,18 @@ impl Fleet {
 }
 
 impl Service {
+    /// Adds the replaced cluster's job records. It began without any history, so the backup's history is kept.
+    fn merge_jobs(&mut self, replaced: &Self) {
+        for (name, newer) in &replaced.jobs {
+            let job = Arc::make_mut(self.jobs.entry(name.clone()).or_default());
+            job.lock.clone_from(&newer.lock);
+            job.last = newer.last.clone().or(job.last.take());
+            job.handled_until = job.handled_until.max(newer.handled_until);
+            job.last_success = job.last_success.max(newer.last_success);
+            job.last_skipped = job.last_skipped.max(newer.last_skipped);
+        }
+    }
+
     /// Copies the records of the data that removals in the replaced cluster have left on the hosts.
     fn keep_removals(&mut self, replaced: &Self) {
         self.removals.extend(replaced.removals.clone().into_iter().filter(|(_, removal)| removal.is_done()));

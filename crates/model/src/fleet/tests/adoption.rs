@@ -12,7 +12,7 @@ fn fence(revision: u64) -> Fence {
 }
 
 /// The holdings of a host that has saved its current assignment.
-fn holdings_of(old: &Fixture, host: u32) -> Holdings {
+pub(super) fn holdings_of(old: &Fixture, host: u32) -> Holdings {
     let ledger = Ledger { serving: old.host_service(host).current.clone(), ..Ledger::default() };
     let saved = old.fleet.assignment(&h(host)).checkpoints().next().map(|(_, checkpoint)| checkpoint);
     Holdings::of_service(&ledger, saved)
@@ -23,7 +23,7 @@ fn join(fixture: &mut Fixture, host: u32, holdings: Holdings) {
     assert_eq!(fixture.apply(Mutation::Enrol(enrolment)), Reply::Done);
 }
 
-fn adopted(hosts: impl IntoIterator<Item = (u32, Holdings)>) -> Fixture {
+pub(super) fn adopted(hosts: impl IntoIterator<Item = (u32, Holdings)>) -> Fixture {
     let mut fixture = Fixture::undeployed(0);
     fixture.apply(Mutation::RaiseLevel { level: LEVEL_5 });
     for (host, holdings) in hosts {

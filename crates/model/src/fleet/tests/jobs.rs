@@ -320,6 +320,24 @@ fn recovery_starts_from_now_and_restores_lost_grants() {
 }
 
 #[test]
+fn restore_over_an_adoption_keeps_job_history() {
+    let (mut backup, run) = running();
+    succeed(&mut backup, &run, 1);
+    let before = backup.service().jobs[&mail()].clone();
+    assert!(before.last_success.is_some());
+
+    let mut replaced = adoption::adopted([(1, adoption::holdings_of(&backup, 1))]);
+    tick(&mut replaced, 5);
+    assert_eq!(replaced.service().jobs[&mail()].last_success, None);
+
+    backup.fleet.keep_adopted(&replaced.fleet, run.fence);
+    let after = &backup.service().jobs[&mail()];
+    assert_eq!(after.last, before.last);
+    assert_eq!(after.last_success, before.last_success);
+    assert_eq!(after.handled_until, before.handled_until);
+}
+
+#[test]
 fn job_commands_need_level_5() {
     let fixture = Fixture::serving(1);
     for mutation in sample_mutations() {
