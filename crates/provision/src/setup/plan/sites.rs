@@ -321,6 +321,7 @@ port = {port}
             if front.sites.iter().any(|it| it.is_requested || self.is_fast_requested(&it.site.service)) {
                 front.warnings.extend(preflight::logged_checks(&front));
             }
+            front.warnings.extend(front.sites.iter().filter_map(|site| self.lost_options_warning(site)));
             let caddy = &host.facts.caddy;
             if !front.sites.is_empty() || caddy.sites().next().is_some() || caddy.is_reload_due {
                 fronts.push(front);
@@ -331,6 +332,19 @@ port = {port}
         // New front hosts go last: each requests its certificate at once, so the others must already forward challenges.
         fronts.sort_by_key(|front| front.sites.iter().any(|site| front.adds_site(site)));
         Ok(fronts)
+    }
+
+    /// A site's options are stored only on its front hosts, and its directives may restrict access.
+    fn lost_options_warning(&self, planned: &FrontSite) -> Option<String> {
+        let service = &planned.site.service;
+        let mut existing_sites = self.hosts.iter().flat_map(|host| host.facts.caddy.sites());
+        let is_lost = !planned.is_new && existing_sites.all(|site| site.service != *service);
+        (is_lost && planned.directives.is_none()).then(|| {
+            format!(
+                "no host has the earlier options of the site of {service}. If it had directives, such as a password, \
+                 pass them again: `deployinator setup --service {service} --directives FILE`"
+            )
+        })
     }
 
     fn plan_site(&self, wanted: &DesiredSite<'_>, front: &HostId, plans: &[HostPlan]) -> FrontSite {

@@ -166,6 +166,16 @@ fn a_lost_front_is_reported() {
 }
 
 #[test]
+fn replacing_the_only_front_warns_of_lost_directives() {
+    let mut fleet = fleet_with_site(2, "2.9.0");
+    let warnings = |fleet: &Fleet| fleet.whole_plan(SHOP).unwrap().fronts[0].warnings.concat();
+    assert!(!warnings(&fleet).contains("--directives"));
+    fleet.hosts.remove(0);
+    fleet.members.as_mut().unwrap().remove(0);
+    assert!(warnings(&fleet).contains("--directives"));
+}
+
+#[test]
 fn an_unsuitable_front_is_refused() {
     let check = |change: fn(&mut Facts), cause| {
         let mut fleet = with_caddy(Fleet::running(2), "2.6.2");
