@@ -88,7 +88,8 @@ fn is_missing(error: &std::io::Error) -> bool {
 
 /// `line` is the rest of the file's head after `#!`.
 fn check_script(line: &[u8], name: &str, context: &ExecContext<'_>, depth_left: usize) -> Findings {
-    let Some(end) = line.iter().position(|byte| *byte == b'\n') else {
+    let end_of_file = (line.len() + "#!".len() < HEAD_BYTES).then_some(line.len());
+    let Some(end) = line.iter().position(|byte| *byte == b'\n').or(end_of_file) else {
         return Findings::warning(format!("the first line of {name} is longer than the kernel reads"));
     };
     let is_space = |byte: &u8| matches!(byte, b' ' | b'\t');

@@ -107,6 +107,7 @@ fn missing_interpreter_is_reported() {
     );
     assert_obstacle(&Release::new(b"#!/usr/bin/env no-such-program\n"), &["no-such-program", "PATH"]);
     assert_obstacle(&Release::new(b"#!\nexit 0\n"), &["names no interpreter"]);
+    assert_obstacle(&Release::new(b"#!"), &["names no interpreter"]);
 }
 
 #[test]

@@ -69,7 +69,8 @@ impl Driver {
                     error!(
                         ours = %current.cluster, theirs = %succession.cluster,
                         "the old cluster was rebuilt twice: choose one; on each host of the other, one at a time, stop the agent, delete \
-                         forming.json, peers.json and raft from its state directory, and start it"
+                         forming.json, peers.json and raft from its state directory, remove the hosts that are not yet reset from \
+                         its inventory, and start it"
                     );
                 }
                 Ok((false, Next::Continue))

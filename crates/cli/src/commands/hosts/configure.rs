@@ -24,13 +24,14 @@ use crate::{
 /// The keys of a service that Caddy's configuration depends on.
 const SITE_KEYS: [&str; 5] = ["port", "address", "instances", "beside", "balancer"];
 /// The keys of a service that an agent applies when it reloads.
-const AGENT_KEYS: [&str; 12] = [
+const AGENT_KEYS: [&str; 13] = [
     "after",
     "after_limit",
     "balancer",
     "before_migrate",
     "beside_fallback",
     "channel",
+    "first_policy",
     "jobs",
     "log_limit_bytes",
     "readable_by",

@@ -41,6 +41,10 @@ pub(super) async fn run(context: &mut Context, args: &Upgrade) -> Result<u8, Fai
             format!("{}: install the programs in place of {}{restart}", host.name(), installed_version(host))
         });
         done.details.extend(steps.chain(notes));
+        if !outdated.is_empty() {
+            done = done
+                .line("not checked: whether these programs are a downgrade, or support the fleet's level");
+        }
         return context.finish(&session::dry_run(done));
     }
     let staged: Vec<&Host> = outdated.iter().collect();
