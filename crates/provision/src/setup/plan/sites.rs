@@ -183,7 +183,10 @@ impl Planner<'_> {
             Failure::new(Exit::Usage, format!("Caddy needs the port of {service}"), Some("add `--port PORT`"))
         })?;
         let mut used = self.used_ports(members);
-        let is_new_port = requested.is_some() && !earlier.0.is_empty() && !wanted.site.ports.contains(&port);
+        // A site whose only front host is gone lists no ports.
+        let is_own_port =
+            wanted.site.ports.contains(&port) || number(&earlier, service, &["port"]) == Some(port);
+        let is_new_port = requested.is_some() && !earlier.0.is_empty() && !is_own_port;
         if CADDY_PORTS.contains(&port) || (is_new_port && used.contains(&port)) {
             let text =
                 format!("{service} cannot listen on port {port}, because Caddy or another program does");
