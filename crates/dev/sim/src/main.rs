@@ -53,7 +53,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 #[command(name = "cargo xtask sim")]
 struct Arguments {
     /// The number of seeds.
-    #[arg(long, value_name = "N", default_value_t = 2000)]
+    #[arg(long, value_name = "N", default_value_t = 2000, value_parser = clap::value_parser!(u64).range(1..))]
     seeds: u64,
     /// The first seed.
     #[arg(long, value_name = "S", default_value_t = 1)]
@@ -61,7 +61,8 @@ struct Arguments {
     /// Plays one seed, and prints each step.
     #[arg(long, value_name = "SEED", conflicts_with_all = ["seeds", "from"])]
     replay: Option<u64>,
-    /// With --replay: keeps only the items with these numbers.
+    /// With --replay: keeps only these faults and operator actions, such as 5,8,10. The trace shows their numbers in
+    /// parentheses.
     #[arg(long, value_name = "NUMBER", value_delimiter = ',', requires = "replay")]
     items: Option<Vec<usize>>,
     /// The number of threads. Defaults to all cores.
@@ -85,7 +86,7 @@ struct Arguments {
     /// Adds scheduled jobs, wrong wall clocks and recoveries.
     #[arg(long, conflicts_with_all = ["systems", "advice", "gates", "basic", "rate"])]
     cron: bool,
-    /// Plays incidents with a real database, and an operator who only follows advice. Their seeds are unrelated to the
+    /// Plays incidents with a modelled database, and an operator who only follows advice. Their seeds are unrelated to the
     /// others.
     #[arg(long, conflicts_with_all = ["databases", "systems", "gates", "rate"])]
     advice: bool,
@@ -120,6 +121,14 @@ impl Arguments {
             None => scenario,
         }
     }
+
+    /// A number in `--items` that the seed's scenario does not have.
+    fn unknown_item(&self, seed: u64) -> Option<usize> {
+        let requested = self.items.as_ref()?;
+        let scenario = self.scenario(seed);
+        let known: Vec<usize> = (0..scenario.items.len()).map(|index| scenario.item_number(index)).collect();
+        requested.iter().copied().find(|number| !known.contains(number))
+    }
 }
 
 fn main() -> ExitCode {
@@ -133,6 +142,10 @@ fn main() -> ExitCode {
         return ExitCode::FAILURE;
     }
     if let Some(seed) = arguments.replay {
+        if let Some(number) = arguments.unknown_item(seed) {
+            println!("sim: seed {seed} has no item {number}; replay it without --items to see the numbers");
+            return ExitCode::FAILURE;
+        }
         return print_trace(if arguments.systems {
             system::run(seed, arguments.gates, true)
         } else {
@@ -146,10 +159,10 @@ fn main() -> ExitCode {
 }
 
 fn replay(scenario: &Scenario) -> RunResult {
-    for service in &scenario.services {
-        println!("{service:#?}");
+    for (number, service) in scenario.services.iter().enumerate() {
+        println!("service {number}: {service:#?}");
     }
-    println!("{} hosts, {:?}, {:?}", scenario.hosts, scenario.noise, scenario.database);
+    println!("{} hosts, {:?}, shared database: {:?}", scenario.hosts, scenario.noise, scenario.database);
     world::run(scenario, true)
 }
 
@@ -164,7 +177,7 @@ fn print_trace(result: RunResult) -> ExitCode {
         }
         None => {
             println!(
-                "all promises were kept; {} rollouts in {} s",
+                "all promises were kept; {} rollouts in {} s of virtual time",
                 result.rollouts,
                 result.duration_ms / 1000
             );

@@ -75,7 +75,7 @@ enum Task {
     },
     /// Plant bugs in a copy of `model`, one at a time, and report how many seeds the simulator needs to find each.
     Mutants(mutants::Options),
-    /// Test a fleet of hosts with separate networks and disks, real Nix and a fake AWS. Needs root.
+    /// Test `setup`, system releases and AWS fleets, on hosts with separate networks and disks. Needs root.
     Lab(lab::Options),
     /// Run mutation tests on `model`, and report the mutants that its unit tests miss.
     Survivors(survivors::Options),

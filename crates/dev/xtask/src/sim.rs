@@ -28,6 +28,7 @@ const RUNS: [(&str, &[&str]); 7] = [
 
 /// Builds and execs the simulator. Returns only on failure.
 pub(crate) fn sim(shell: &Shell, args: &[OsString]) -> Result<ExitCode> {
+    eprintln!("cargo xtask sim: building; the first time takes minutes");
     let Some(binary) = executable(shell)? else { return Ok(ExitCode::FAILURE) };
     let error = Command::new(&binary).args(args).current_dir(shell.root()).exec();
     Err(error).with_context(|| format!("run {}", binary.display()))

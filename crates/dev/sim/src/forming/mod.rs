@@ -64,7 +64,8 @@ pub(crate) fn check(options: &Options) -> ExitCode {
     let all = all.chain(WALKS.iter().map(|scenario| (scenario, true)));
     let selected: Vec<(&Scenario, bool)> = all.filter(|(scenario, _)| options.selects(scenario)).collect();
     if selected.is_empty() {
-        println!("sim: forming: there is no such scenario");
+        let names: Vec<_> = SAFE.iter().chain(LIMITS).chain(WALKS).map(|scenario| scenario.name).collect();
+        println!("sim: forming: no scenario matches; choose from {}", names.join(", "));
         return ExitCode::FAILURE;
     }
     let next = AtomicUsize::new(0);

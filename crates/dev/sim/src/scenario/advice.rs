@@ -73,6 +73,7 @@ impl Scenario {
             has_gates: false,
             has_advice: true,
             has_jobs: false,
+            original_numbers: Vec::new(),
         };
         // The other scenarios cover frequent snapshots, which are slow.
         scenario.noise.snapshot += 100;

@@ -50,6 +50,7 @@ impl Scenario {
             has_gates: false,
             has_advice: false,
             has_jobs: false,
+            original_numbers: Vec::new(),
         };
         scenario.items = items(&mut rng, &scenario);
         scenario.services.iter_mut().for_each(|service| add_overlap(&mut Rng::new(seed, 6), service));
@@ -103,6 +104,7 @@ impl Scenario {
             has_gates: false,
             has_advice: false,
             has_jobs: false,
+            original_numbers: Vec::new(),
         }
     }
 }

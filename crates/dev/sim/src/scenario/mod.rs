@@ -35,6 +35,8 @@ pub(crate) struct Scenario {
     pub(crate) services: Vec<Service>,
     /// Sorted by time.
     pub(crate) items: Vec<(SimTime, Item)>,
+    /// Each item's number in the whole scenario. Empty unless items were removed.
+    original_numbers: Vec<usize>,
     pub(crate) noise: Noise,
     /// The database that all services share. With `None`, each service has its own database, and its migrations have no
     /// schemas, contracts or backups.
@@ -196,7 +198,13 @@ impl Scenario {
     #[must_use]
     pub(crate) fn with_only_items(&self, items: &[usize]) -> Self {
         let selected = self.items.iter().enumerate().filter(|(number, _)| items.contains(number));
-        Self { items: selected.map(|(_, item)| item.clone()).collect(), ..self.clone() }
+        let (original_numbers, items) = selected.map(|(number, item)| (number, item.clone())).unzip();
+        Self { items, original_numbers, ..self.clone() }
+    }
+
+    /// The number by which `--items` selects the item at `index`.
+    pub(crate) fn item_number(&self, index: usize) -> usize {
+        self.original_numbers.get(index).copied().unwrap_or(index)
     }
 
     /// The time at which the last fault ends.
@@ -227,4 +235,16 @@ impl Scenario {
 #[must_use]
 pub(crate) fn ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn trace_keeps_the_numbers_of_selected_items() {
+        let scenario = Scenario::fault_free(1, 2, 3).with_only_items(&[1]);
+        let trace = crate::world::run(&scenario, true).trace.join("\n");
+        assert!(trace.contains("  (1) ") && !trace.contains("  (0) "), "{trace}");
+    }
 }

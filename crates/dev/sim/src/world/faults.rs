@@ -19,7 +19,8 @@ impl World {
     pub(super) fn begin_item(&mut self, number: usize) {
         let item = self.item(number);
         self.coverage.hit(Group::Item, item_label(&item));
-        self.trace(|| format!("({number}) {}: {item:?}", item_label(&item)));
+        let shown_number = self.scenario.item_number(number);
+        self.trace(|| format!("({shown_number}) {}: {item:?}", item_label(&item)));
         if matches!(item, Item::During { .. }) {
             return self.armed_faults.push((number, self.at + ARMED_FOR_MS));
         }
@@ -191,7 +192,8 @@ impl World {
             return;
         }
         let item = self.item(number);
-        self.trace(|| format!("({number}) {} is over", item_label(&item)));
+        let shown_number = self.scenario.item_number(number);
+        self.trace(|| format!("({shown_number}) ended: {}", item_label(&item)));
         match item {
             Item::PowerLost { host, .. } | Item::Rebuilt { host, .. } => self.restore_power(host),
             Item::AgentFrozen { host, .. } => self.end_stall(host, false),
