@@ -139,8 +139,13 @@ impl Machine {
 
     /// Kills all of the host's processes at once.
     pub(crate) fn power_off(&mut self) {
+        let pids = self.pids_of("").unwrap_or_default();
         let Some(mut running) = self.running.take() else { return };
         let _ = kill(running.init_pid, Signal::KILL);
+        // The kernel kills the others only once init has exited, which can take a second on a busy machine.
+        for pid in pids {
+            let _ = kill(pid, Signal::KILL);
+        }
         let _ = running.launcher.kill();
         let _ = running.launcher.wait();
         if let Some(mut agent) = running.agent.take() {

@@ -161,10 +161,7 @@ async fn setup_rebuilds_the_only_host_with_or_without_a_backup() -> Result<()> {
             assert_contains(&user.setup(&rebuild, 5).await?, &["still answers"])?;
             user.hosts[index - 1].power_off();
             if index == 1 {
-                // The processes of a host take a moment to die.
-                let status =
-                    poll_until("the agent is gone", async || user.cli("status", 69).await.ok()).await?;
-                assert_contains(&status, &["--rebuild"])?;
+                assert_contains(&user.cli("status", 69).await?, &["--rebuild"])?;
                 assert_contains(&user.setup(&setup, 69).await?, &["--rebuild", "--from FILE"])?;
                 fail_with_a_damaged_backup(user, &rebuild).await?;
             }
