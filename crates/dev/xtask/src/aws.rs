@@ -31,6 +31,7 @@ pub(crate) fn check(shell: &Shell, run: &Run) -> Result<StepResult> {
 /// Builds the tests of the crate `aws`. It builds no binaries, because running tests may be using them.
 fn build_clients_command(shell: &Shell) -> Command {
     let mut command = shell.cargo(["build", "--locked", "--tests", "-p", "aws", "-p", features::CRATE]);
-    command.args(["--features", WITH_AWS]);
+    // Without `--lib`, Cargo compiles some build dependencies differently than for the workspace, and so the SDK twice.
+    command.args(["--lib", "--features", WITH_AWS]);
     command
 }
